@@ -2,22 +2,15 @@
 //!
 //! During a rolling update, old and new programs run at the same time, and all of them must apply each command in the
 //! same way. So the servers do not switch to a new version of a [state](crate::Replicated::VERSION) when its program is
-//! started, but at an entry of the log. The leader writes that entry in three steps:
+//! started, but at an entry of the log. The leader writes that entry in two steps:
 //!
 //! 1. It **asks** all servers that have a replica, or will get one, which version their programs support. If one of
 //!    them supports only the old version, or does not answer, the leader tries again later. Until then, it is possible
 //!    to return to the old program on every server.
-//! 2. It has all of them **promise** not to run an older program again. A server writes the promise into the file
-//!    `versions` in its directory before it answers. After that, an older program refuses to start with this directory.
-//! 3. It writes the **entry**, at which every replica calls [`begin_version`](crate::Replicated::begin_version).
+//! 2. It writes the **entry**, at which every replica calls [`begin_version`](crate::Replicated::begin_version).
 //!
-//! The promises are necessary because of entries that are not committed yet. Suppose that the leader fails just after
-//! it has written the entry into its own log, and that an operator then returns to the old program everywhere. When the
-//! failed server is restarted, it may become the leader again and commit the entry. All old programs would then stop at
-//! it.
-//!
-//! A server without a promise may still run an older program, for example if it joins at this very moment. It stops at
-//! the entry, or at a later snapshot, before it applies anything.
+//! A server may still run an older program then, for example if it was rolled back after its answer. It stops at the
+//! entry, or at a later snapshot, before it applies anything of the new version.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -74,14 +67,6 @@ impl Cluster {
             }
         }
         agreed.retain(|group, version| *version > versions.active(*group));
-        for (server, groups) in &servers {
-            let promised: Vec<_> =
-                groups.iter().filter_map(|group| Some((*group, *agreed.get(group)?))).collect();
-            if !promised.is_empty() && !self.ask_for_promise(*server, promised).await {
-                obstacle = Some(format!("{server} cannot write to its directory, or was stopped"));
-                agreed.retain(|group, _| !groups.contains(group));
-            }
-        }
         for (group, version) in agreed {
             // If this command is lost, the leader repeats it.
             let command = SystemCommand::BeginVersion(version).encode_plain();
@@ -122,24 +107,6 @@ impl Cluster {
         match self.call(server, &Request::Versions(groups.to_vec()), PROBE_TIMEOUT).await? {
             Response::Versions(versions) if versions.len() == groups.len() => Some(versions),
             _ => None,
-        }
-    }
-
-    async fn ask_for_promise(&self, server: NodeId, versions: Vec<(GroupId, u32)>) -> bool {
-        if server == self.context.server {
-            return self.promise_versions(&versions) == Response::Done;
-        }
-        self.call(server, &Request::PromiseVersions(versions), PROBE_TIMEOUT).await == Some(Response::Done)
-    }
-
-    /// Promises durably not to run a program that is too old for these versions.
-    pub(crate) fn promise_versions(&self, versions: &[(GroupId, u32)]) -> Response {
-        match self.context.versions.promise(versions) {
-            Ok(true) => Response::Done,
-            Ok(false) => {
-                Response::Failed("the program on this server does not support the version".to_owned())
-            }
-            Err(error) => Response::Failed(error.to_string()),
         }
     }
 }

@@ -3,7 +3,6 @@
 //! ```text
 //! lock            held by the process that runs the server
 //! identity        which server of which cluster this is
-//! versions        which versions of the states the program has to support
 //! skips           which calls to the states are skipped, and which such decisions the server awaits
 //! applying        how far the replicas had applied their logs, and in which call the process has ended
 //! rejoining       exists while the server replaces its damaged data
@@ -20,7 +19,6 @@ pub(crate) mod meta_file;
 mod predecessor;
 mod restored;
 mod skips;
-mod versions;
 
 use std::{
     io,
@@ -39,7 +37,6 @@ pub(crate) use self::{
     predecessor::{Predecessor, metadata_command, read_metadata, write_initial_snapshot},
     restored::RestoredCluster,
     skips::{GroupSkips, Skips},
-    versions::Versions,
 };
 use crate::{
     error::ServerError,
@@ -108,7 +105,7 @@ impl DataDir {
 
     /// Writes those small files again in which one of the two copies is damaged.
     pub(crate) fn repair_files(&self, logger: &Logger) {
-        for path in ["identity", "versions", "skips"].map(|name| self.join(name)) {
+        for path in ["identity", "skips"].map(|name| self.join(name)) {
             if meta_file::repair(&*self.files, &path) {
                 warn!(
                     logger,
@@ -148,11 +145,6 @@ impl DataDir {
     /// Returns the directory for states that are durable by themselves.
     pub(crate) fn states(&self) -> States {
         States::new(Arc::clone(&self.files), self.join("states"))
-    }
-
-    /// Returns the versions of the states that the server has promised to know.
-    pub(crate) fn versions(&self) -> Result<Versions, ServerError> {
-        Versions::open(Arc::clone(&self.files), self.join("versions"))
     }
 
     /// Returns the calls to the states that are skipped, and the promises to await such decisions.

@@ -33,7 +33,6 @@ use crate::{
     logging,
     metadata::{Admission, InitialMember, InitialMembers, Supersede, SystemCommand},
     storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
-    util::atomic_file,
 };
 
 /// The empty file that marks a directory as incomplete.
@@ -137,20 +136,6 @@ impl RestoredCluster {
         copy(&*self.files, from, &to).map_err(|source| failed(&to, source))
     }
 
-    /// Copies the versions that the program of the server in `directory` must support. A damaged file is left out, because
-    /// the new server could not start with it. The server finds the versions in its log again.
-    pub(crate) fn copy_versions(&self, directory: &Path) -> Result<(), RestoredClusterError> {
-        let path = directory.join("versions");
-        match atomic_file::read(&*self.files, &path) {
-            Ok(_) if !super::meta_file::is_intact(&*self.files, &path) => {}
-            Ok(versions) => atomic_file::write(&*self.files, &self.path.join("versions"), &versions)
-                .map_err(|source| failed(&self.path, source))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(source) => return Err(failed(directory, source)),
-        }
-        Ok(())
-    }
-
     /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
     /// `identity`. Groups that were not added are removed from the placement table.
     pub(crate) fn finish(mut self) -> Result<Admission, RestoredClusterError> {
@@ -223,9 +208,6 @@ fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send 
         if has(name)? {
             files.remove_directory(&path.join(name))?;
         }
-    }
-    if has("versions")? {
-        files.remove(&path.join("versions"))?;
     }
     Ok(Some(lock))
 }

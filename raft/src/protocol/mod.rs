@@ -73,9 +73,6 @@ pub(crate) enum Request {
     Invite(Admission),
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
     Versions(Vec<GroupId>),
-    /// Asks the server to promise that it will never again run a program that does not support these versions of the
-    /// groups' states. Answered by [`Response::Done`] when the promise is durable.
-    PromiseVersions(Vec<(GroupId, u32)>),
     /// Asks whether the server's replica has failed at the call that `skip` names. If it `promises`, it then durably promises to
     /// await that decision. Answered by [`Response::Done`], by [`Response::Failed`] if it has made the call, or else by
     /// [`Response::InProgress`].

@@ -44,7 +44,6 @@ impl Request {
             | Self::Join { .. }
             | Self::Invite(_)
             | Self::Versions(_)
-            | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
             | Self::CanSpare { .. }
             | Self::Locate { .. }

@@ -57,7 +57,6 @@ impl Plan {
             self.copy(choice, &survivors, &mut successor)?;
         }
         on_progress(self.choices.len(), self.choices.len());
-        successor.copy_versions(&self.reports[main.log.snapshot_from].directory)?;
         successor.finish()?;
         Ok(())
     }

@@ -4,10 +4,9 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use slog::Logger;
 
-use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache};
+use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache, versions::Versions};
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
-    data_dir::Versions,
     env::sync::RwLock,
     group::GroupId,
     health::Conditions,

@@ -15,11 +15,11 @@ use super::{
     failure::Calls,
     metadata_cache::MetadataCache,
     reads::Readable,
+    versions::Versions,
     watchers::Watchers,
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
-    data_dir::Versions,
     error::ProgramTooOld,
     group::GroupId,
     metadata::{Method, Suspended, SystemCommand, SystemReply, SystemSnapshot, SystemState},

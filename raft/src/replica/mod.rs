@@ -10,6 +10,7 @@ mod metadata_cache;
 mod reads;
 mod slot;
 mod state_type;
+mod versions;
 mod watchers;
 
 use std::{any::Any, sync::Arc, time::Duration};
@@ -30,10 +31,10 @@ pub(crate) use self::{
 use self::{
     machine::ReplicaQuery,
     state_type::{StateType, user_command},
+    versions::Versions,
 };
 use crate::{
     consensus::{NodeId, StateRole},
-    data_dir::Versions,
     group::GroupId,
     protocol::{Read, ReadResult, Reply},
     runtime::{Consistency, Handle, Outcome, RefusalReason, Ticket},

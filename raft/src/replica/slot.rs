@@ -123,14 +123,18 @@ impl ReplicaSlot {
             // This is called again after the repair.
             return Ok(());
         }
-        context.versions.begin_replica(self.group, self.known_version())?;
+        context.versions.register(self.group, self.known_version());
         let (node, stop) = match (runner.start)(context, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
             // The start has found new damage.
             Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
-            Err(error) => return Err(error),
+            Err(error) => {
+                // If the stored state has a later version, the start has failed only because of that.
+                context.versions.check(self.group)?;
+                return Err(error);
+            }
         };
         let core = node.status().core;
         // A node that is the only voter need not wait for an election timeout.

@@ -100,7 +100,6 @@ impl Service for RpcService {
                 "the server belongs to a cluster already: empty its directory first".to_owned(),
             ),
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
-            Request::PromiseVersions(versions) => cluster.promise_versions(&versions),
             Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
             Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
             Request::Locate { server, address } => {

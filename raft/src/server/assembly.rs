@@ -126,7 +126,7 @@ impl Admitted {
             server: self.admission.node(),
             initial_members: self.admission.initial_members.clone(),
             metadata,
-            versions: Arc::new(self.directory.versions()?),
+            versions: Arc::default(),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
             states: self.directory.states(),

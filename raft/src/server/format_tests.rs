@@ -102,7 +102,6 @@ fn requests() -> Vec<Request> {
         Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         Request::Invite(admission()),
         Request::Versions(vec![GROUP]),
-        Request::PromiseVersions(vec![(GROUP, 2)]),
         Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
         GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
         Request::CanSpare { address: address(1), former_node: Some(1) },

@@ -153,7 +153,7 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
                 _ => [vec![0xd1, 1, choices.byte() % 10], self::fields(choices)].concat(),
             };
             let command = [&[kind][..], &timestamp, &fields, &payload].concat();
-            propose(choices.of_these(&[0, 0, 0, 17]), choices.byte() % 3, &command)
+            propose(choices.of_these(&[0, 0, 0, 16]), choices.byte() % 3, &command)
         }
     }
 }

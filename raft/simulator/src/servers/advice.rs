@@ -94,8 +94,12 @@ impl ServerCluster {
             }
             Exit::NotStarted(ServerError::ProgramTooOld(_))
             | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. })
-            | Exit::Stopped(StopReason::UnknownCommand { .. }) => {
-                !std::mem::replace(&mut host.options.is_latest, true)
+            | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
+                if text.contains("supports it only up to version") =>
+            {
+                // An upgrade may have changed the options while the earlier program was still running.
+                host.options.is_latest = true;
+                self.context.lock().earlier_programs.contains(&host.machine.host())
             }
             Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(at, error),
             Exit::NotStarted(

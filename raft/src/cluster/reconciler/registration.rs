@@ -95,9 +95,9 @@ impl Registration {
         }
         let latest = Admission { addresses: metadata.latest_addresses(), ..admission.clone() };
         self.register_if_due(has_leader, reached);
-        let mut written = cluster.context.versions.write().map_err(|source| self.directory.failed(source));
+        let mut written = Ok(());
         if latest != admission {
-            written = self.directory.set_stage(Stage::Member { admission: latest, log }).and(written);
+            written = self.directory.set_stage(Stage::Member { admission: latest, log });
         }
         self.record_write(written);
         true

@@ -123,7 +123,7 @@ impl Rejoin<'_> {
     /// missing state on disk.
     fn damage(&self) -> Result<Option<String>, ServerError> {
         let Ok(names) = self.files.list(self.path) else { return Ok(None) };
-        if let Some(name) = ["skips", "versions", "rejoining"]
+        if let Some(name) = ["skips", "rejoining"]
             .into_iter()
             .find(|name| !meta_file::is_intact(&**self.files, &self.path.join(name)))
         {
@@ -263,7 +263,6 @@ impl Rejoin<'_> {
         for name in self.files.list(self.path)? {
             let stays = match name.to_str() {
                 Some("lock" | "rejoining" | LOST_AND_FOUND) => true,
-                Some(name @ "versions") => meta_file::is_intact(&**self.files, &self.path.join(name)),
                 Some(name) => name.starts_with(ASIDE),
                 None => false,
             };

@@ -102,7 +102,9 @@ impl<S: State> Supervisor<Machine<S>> for ReplicaSupervisor<S> {
             Err(payload) => Err(payload),
         };
         let Some(call) = system(machine).calls.failed() else {
-            // The library itself has failed, or is too old. No operator can decide what it should have done.
+            // The next start must not blame the last call for the end of this process.
+            system(machine).calls.end_batch(index.0);
+            // The library itself has failed, or the program is too old. No operator can decide what it should have done.
             return Err(failed.unwrap_or_else(|payload| resume_unwind(payload)));
         };
         let (cause, message) = system(machine).calls.refusal(call).unwrap_or_else(|| match &failed {

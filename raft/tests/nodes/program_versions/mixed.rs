@@ -2,10 +2,10 @@
 
 use std::{path::Path, thread, time::Duration};
 
-use quorate::{Client, Replicated, Server, runtime::RefusalReason, typed::CallError};
+use quorate::{Client, Replicated, Server, runtime::RefusalReason, server::ServerError, typed::CallError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{version_1, version_3};
+use super::{version_1, version_2, version_3};
 use crate::{
     log::Log,
     server::free_addresses,
@@ -94,4 +94,43 @@ fn a_report_shows_the_version_that_each_server_knows() {
     let versions =
         [first.report(), second.report()].map(|report| (report.state_version, report.known_state_version));
     assert_eq!(versions, [(1, 3), (1, 1)]);
+}
+
+#[test]
+fn an_old_program_stops_at_the_switch_however_often_it_is_started_and_loses_nothing() {
+    let (data, addresses, log) = (tempfile::tempdir().unwrap(), free_addresses::<1>(), Log::default());
+    let old = || start::<version_1::Points>(data.path(), &addresses, 0, &log);
+    let new = || start::<version_2::Points>(data.path(), &addresses, 0, &log);
+    assert_eq!(old().call(version_1::Command::Buy { cents: 150 }), Ok(1));
+    let server = new();
+    wait_until("version 2 has begun", || server.state_version() == 2);
+    assert_eq!(server.call(version_2::Command::Buy { cents: 150 }), Ok(3));
+    drop(server);
+
+    // The search for a call that ends the process would blame one at the fourth start.
+    for _ in 0..5 {
+        let server = old();
+        wait_until("the old program stops", || server.stop_reason().is_some());
+        let reason = server.wait().to_string();
+        assert!(reason.contains("start a program that supports version 2"), "{reason}");
+    }
+    assert_eq!(new().call(version_2::Command::Buy { cents: 150 }), Ok(5));
+}
+
+#[test]
+fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = Server::open(data.path()).configure(|config| config.node.compact_after_bytes = 1_000);
+    let server = builder.start(version_2::Points::default()).unwrap().with_timeout(PATIENCE);
+    wait_until("version 2 has begun", || server.state_version() == 2);
+    // The next snapshot may have begun before the switch.
+    let enough = server.status().counters.snapshots_made + 2;
+    wait_until("a snapshot has version 2", || {
+        server.call(version_2::Command::Buy { cents: 150 }).unwrap();
+        server.status().counters.snapshots_made >= enough
+    });
+    drop(server);
+
+    let error = Server::open(data.path()).start(version_1::Points::default()).unwrap_err();
+    assert!(matches!(error, ServerError::ProgramTooOld(_)), "{error}");
 }

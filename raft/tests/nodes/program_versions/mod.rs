@@ -106,6 +106,7 @@ fn run<Points: Replicated + Default + Debug>(order: &[&str]) {
         match question.unwrap().as_str() {
             "version" => println!("> {}", server.state_version()),
             "catch up" => println!("> {:?}", server.read(|_| "it is current")),
+            "why it stops" => println!("> {}", server.wait()),
             "state" => println!(
                 "> {:?}",
                 server.with_consistency(Consistency::Local).read(|state| state.clone()).unwrap()
@@ -158,16 +159,23 @@ fn servers_go_over_to_new_versions_together_while_a_client_writes() {
         let buying = scope.spawn(|| buy(&buyers, &has_begun, &is_over));
         wait_until("something was bought with the first version", || has_begun.load(Ordering::Relaxed));
         for version in [2, 3] {
-            for (at, server) in servers.iter_mut().enumerate() {
-                assert_eq!(
-                    server.ask("version"),
-                    (version - 1).to_string(),
-                    "not all know version {version}"
-                );
+            // The first two servers are rolled back once, before the last one has run the new program.
+            let earlier = version - 1;
+            for (at, program) in [
+                (0, version),
+                (1, version),
+                (0, earlier),
+                (1, earlier),
+                (0, version),
+                (1, version),
+                (2, version),
+            ] {
+                let server = &mut servers[at];
+                assert_eq!(server.ask("version"), earlier.to_string(), "not all know version {version}");
                 // In the end, the state shows that this has never taken effect.
                 assert!(redeem().wait(Duration::from_millis(100)).is_err());
                 server.stop();
-                *server = start(version, at);
+                *server = start(program, at);
                 assert_eq!(server.hear(), "started");
                 assert_eq!(server.ask("catch up"), "Ok(\"it is current\")");
             }
@@ -186,7 +194,12 @@ fn servers_go_over_to_new_versions_together_while_a_client_writes() {
     wait_until("all states are equal", || servers.iter_mut().all(|server| server.ask("state") == state));
 
     servers[0].stop();
-    let error = start(2, 0).hear();
+    // The switch is in its snapshot, or still in its log.
+    let mut outdated = start(2, 0);
+    let mut error = outdated.hear();
+    if error == "started" {
+        error = outdated.ask("why it stops");
+    }
     assert!(
         error.contains("version 3 of the state, and this program supports it only up to version 2"),
         "{error}"

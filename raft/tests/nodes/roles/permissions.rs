@@ -35,7 +35,6 @@ const REQUESTS: Variants = &[
     ("join", SERVER),
     ("invite", SERVER),
     ("versions", SERVER),
-    ("promise versions", SERVER),
     ("vote on skip", SERVER),
     ("can spare", SERVER),
     ("join progress", SERVER),
@@ -105,7 +104,7 @@ const SYSTEM_COMMANDS: Variants = &[
 
 /// The numbers of the two requests that contain a request to a group.
 const GROUP: u8 = 0;
-const FORWARDED: u8 = 17;
+const FORWARDED: u8 = 16;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {
@@ -152,7 +151,7 @@ impl Caller {
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
         self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 23, 0, 0, 0], step].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 22, 0, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
             self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
             self.try_all(READS, at_least, |read| [&[1, outer, 0, 1], read].concat());

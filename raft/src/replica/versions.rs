@@ -1,0 +1,103 @@
+//! The versions of the states on this server. They are not stored: a replica finds them in its snapshot and its log.
+//! [`upgrade`](crate::cluster) explains how the servers agree on a new version.
+
+use std::collections::BTreeMap;
+
+use crate::{env::sync::Mutex, error::ProgramTooOld, group::GroupId, protocol::VersionSupport};
+
+/// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost nothing.
+#[derive(Default)]
+pub(crate) struct Versions {
+    groups: Mutex<BTreeMap<GroupId, Version>>,
+}
+
+#[derive(Clone, Copy)]
+struct Version {
+    support: VersionSupport,
+    active: u32,
+}
+
+impl Default for Version {
+    fn default() -> Self {
+        Self { support: VersionSupport::default(), active: 1 }
+    }
+}
+
+impl Versions {
+    fn of(&self, group: GroupId) -> Version {
+        self.groups.lock().get(&group).copied().unwrap_or_default()
+    }
+
+    /// Returns the active version of the group's state, as far as this server has applied its log.
+    pub(crate) fn active(&self, group: GroupId) -> u32 {
+        self.of(group).active
+    }
+
+    /// Returns which versions of these groups' states this server supports and needs.
+    pub(crate) fn support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
+        groups.iter().map(|group| self.of(*group).support).collect()
+    }
+
+    /// Records that the program supports the group's state up to version `known`. The other servers ask for this before
+    /// the group gets a replica here.
+    pub(crate) fn register(&self, group: GroupId, known: u32) {
+        if known > 1 {
+            self.groups.lock().entry(group).or_default().support.known = known;
+        }
+    }
+
+    /// Fails if the group's replica has met a version that the program does not support.
+    pub(super) fn check(&self, group: GroupId) -> Result<(), ProgramTooOld> {
+        ProgramTooOld::check(self.of(group).support)
+    }
+
+    /// Checks that the program supports a version that the group's log or a snapshot needs.
+    pub(crate) fn require(&self, group: GroupId, version: u32) -> Result<(), ProgramTooOld> {
+        if version == 1 {
+            return Ok(());
+        }
+        let mut groups = self.groups.lock();
+        let known = groups.entry(group).or_default();
+        known.support.needed = known.support.needed.max(version);
+        ProgramTooOld::check(known.support)
+    }
+
+    /// Records that the replica's state has this version, which was [required](Self::require) before.
+    pub(crate) fn activate(&self, group: GroupId, version: u32) {
+        self.groups.lock().entry(group).and_modify(|known| known.active = version);
+    }
+
+    /// Returns all groups for which the program supports a later version than the active one.
+    pub(crate) fn outdated(&self) -> Vec<GroupId> {
+        let groups = self.groups.lock();
+        let outdated = groups.iter().filter(|(_, version)| version.active < version.support.known);
+        outdated.map(|(group, _)| *group).collect()
+    }
+
+    /// Removes a group that no longer has a replica on this server. The program supports its state up to version
+    /// `known`, if it still uses the group.
+    pub(crate) fn forget(&self, group: GroupId, known: Option<u32>) {
+        self.groups.lock().remove(&group);
+        self.register(group, known.unwrap_or(1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(7);
+
+    #[test]
+    fn only_groups_that_the_program_knows_better_are_outdated() {
+        let versions = Versions::default();
+        versions.register(GroupId::MAIN, 1);
+        versions.register(GROUP, 3);
+        assert_eq!(versions.outdated(), [GROUP]);
+        versions.activate(GROUP, 2);
+        assert_eq!((versions.active(GROUP), versions.outdated()), (2, vec![GROUP]));
+        versions.activate(GROUP, 3);
+        assert_eq!((versions.active(GROUP), versions.outdated()), (3, vec![]));
+        assert_eq!(versions.require(GROUP, 4), Err(ProgramTooOld { needed: 4, known: 3 }));
+    }
+}
