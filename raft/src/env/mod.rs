@@ -15,7 +15,6 @@ pub mod fs;
 mod interface;
 mod local;
 pub mod net;
-mod panics;
 mod poller;
 mod signals;
 pub mod sync;
@@ -35,7 +34,6 @@ pub(crate) use self::{
     descriptor_reserve::is_out_of_descriptors,
     file_system::sync_directories_above,
     local::{PerProcess, PerThread, per_thread},
-    panics::guard_panic_messages,
     signals::Signals,
 };
 pub use self::{

@@ -12,7 +12,6 @@ pub use std::thread::Result;
 
 use super::{
     channel::{Receiver, bounded},
-    panics::IS_OWN_THREAD,
     simulated,
 };
 
@@ -83,10 +82,7 @@ impl Builder {
         body: Box<dyn FnOnce() -> T + Send>,
     ) -> io::Result<JoinHandle<T>> {
         let Some(env) = simulated() else {
-            let handle = real::Builder::new().name(self.name).spawn(|| {
-                IS_OWN_THREAD.set(true);
-                body()
-            })?;
+            let handle = real::Builder::new().name(self.name).spawn(body)?;
             return Ok(JoinHandle {
                 thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
                 end: End::Real(handle),

@@ -25,9 +25,9 @@
 //! [`Server::wait`](crate::Server::wait). If your program exits in another way, call [`flush`] first. That thread also
 //! asks the logger which levels it wants, so a change of its level takes effect after the next message.
 //!
-//! The message of a **panic** goes to the standard error, and could block too. So the first node of a process installs a
-//! [panic hook](std::panic::set_hook). It calls the hook that was installed before, unless the panic is on a thread of
-//! this library and the standard error is full. If you install a hook, do so before you start a server.
+//! The message of a **panic** does not pass through that thread. Rust writes it to the standard error, and the thread that
+//! panics blocks while that is full. To prevent this, set a [panic hook](std::panic::set_hook) that writes to a
+//! [`non_blocking`] logger.
 //!
 //! # Levels
 //! - **Error**: the node has stopped, or a part of it has failed for good.
@@ -62,7 +62,7 @@ pub use self::queue::{flush, non_blocking};
 use self::stderr::Stderr;
 pub(crate) use self::{
     pairs::Pairs,
-    queue::{count_dropped_line, counting_drops, dropped_lines},
+    queue::{counting_drops, dropped_lines},
 };
 
 /// Returns a logger that writes messages to the standard error, one line each. Messages below the level `least` are

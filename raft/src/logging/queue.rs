@@ -81,10 +81,6 @@ pub(crate) fn dropped_lines() -> u64 {
     DROPPED.get().load(Ordering::Relaxed)
 }
 
-pub(crate) fn count_dropped_line() {
-    DROPPED.get().fetch_add(1, Ordering::Relaxed);
-}
-
 /// Returns when the message that a drain is writing was logged, in milliseconds since 1970.
 pub(super) fn logged_at() -> u64 {
     LOGGED_AT.get().unwrap_or_else(env::unix_millis)
@@ -170,7 +166,7 @@ impl Queue {
     fn on_dropped(&self, state: &mut State) {
         state.dropped += 1;
         self.counter.fetch_add(1, Ordering::Relaxed);
-        count_dropped_line();
+        DROPPED.get().fetch_add(1, Ordering::Relaxed);
     }
 
     /// Writes lines until none has come for a while.

@@ -157,8 +157,7 @@ impl NodeMetrics {
         page.histogram("quorate_query_seconds", help, &self.queries.applied);
         let help = "Queries by outcome";
         page.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
-        let help =
-            "Log lines and panic messages that this process has dropped, because they could not be written";
+        let help = "Log lines that this process has dropped, because they could not be written";
         page.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
         let help = "The duration of one turn of the main loop: peers and clients may have to wait this long";
         page.histogram("quorate_turn_seconds", help, &self.turn);

@@ -6,7 +6,7 @@
 use std::{
     error::Error,
     io,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, set_hook},
     path::PathBuf,
     sync::{Arc, mpsc},
     thread,
@@ -181,13 +181,16 @@ fn start_group(server: &Server<Registers>, name: &str) -> String {
     started.map_or_else(|error| error.to_string(), |_| "done".to_owned())
 }
 
-/// Panics on the thread that reads the state.
+/// Panics on the thread that reads the state, with a hook that does not block if the standard error is full.
 #[expect(clippy::panic, reason = "the test asks for it")]
 fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
-    // The panic may print a backtrace, which takes seconds on a busy machine.
+    let logger = logging::non_blocking(logging::to_stderr(Level::Error));
+    set_hook(Box::new(move |panic| slog::error!(logger, "{panic}")));
     let server = server.with_consistency(Consistency::Local).with_timeout(TIMEOUT);
     let read = || server.read::<()>(move |_| panic!("{message}"));
-    if catch_unwind(AssertUnwindSafe(read)).is_err() { "done" } else { "the read has not run" }
+    let has_panicked = catch_unwind(AssertUnwindSafe(read)).is_err();
+    logging::flush();
+    if has_panicked { "done" } else { "the read has not run" }
 }
 
 /// Returns what the replica on this server has applied, and how many voters its group has.

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     consensus::{Config, StorageWriter},
-    env::{guard_panic_messages, thread::ThreadId},
+    env::thread::ThreadId,
     group::GroupId,
     health::Conditions,
     logging,
@@ -34,7 +34,7 @@ use crate::{
         },
         options::{ApplyOn, Options},
         quiesce::registry::Registration,
-        scheduler::{LoopWaker, Runnable, runs_a_loop},
+        scheduler::{LoopWaker, Runnable},
     },
     state_machine::StateMachine,
     transport::Transport,
@@ -54,7 +54,6 @@ fn start<S: StateMachine>(
     transport: impl Transport + 'static,
     conditions: &Conditions,
 ) -> Result<Node<S>, StartError> {
-    guard_panic_messages(runs_a_loop, logging::count_dropped_line);
     let logger = conditions.logger().new(o!("node" => config.id.to_string()));
     let conditions = conditions.with_logger(logger.clone());
     check_message_size(&config, &transport)?;
