@@ -46,14 +46,6 @@ pub(crate) fn repair(files: &dyn FileSystem, path: &Path) -> bool {
     true
 }
 
-/// Returns whether the file at `path` has an intact half, or does not exist.
-pub(crate) fn is_intact(files: &dyn FileSystem, path: &Path) -> bool {
-    match copies(files, path) {
-        Ok(copies) => copies.iter().any(Option::is_some),
-        Err(error) => error.kind() == io::ErrorKind::NotFound,
-    }
-}
-
 /// Returns the bytes of a file with this encoded value.
 pub(super) fn contents(value: &[u8]) -> Vec<u8> {
     let mut rest = [&u32::try_from(value.len()).unwrap_or(u32::MAX).to_le_bytes(), value].concat();

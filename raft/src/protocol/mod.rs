@@ -3,7 +3,6 @@
 //! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
-mod command_types;
 mod digest;
 mod group;
 mod permissions;
@@ -23,7 +22,6 @@ pub use self::report::{
 };
 pub(crate) use self::{
     admin::AdminRequest,
-    command_types::CommandTypes,
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
     group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
     repair::{RepairRequest, ReplicaSummary},
@@ -73,9 +71,6 @@ pub(crate) enum Request {
     Join { new_member: NewMember, clock_ms: u64 },
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
     Versions(Vec<GroupId>),
-    /// Asks the server to promise that it will never again run a program that does not support these versions of the
-    /// groups' states. Answered by [`Response::Done`] when the promise is durable.
-    PromiseVersions(Vec<(GroupId, u32)>),
     /// Asks whether the server's replica has failed at the call that `skip` names. If it `promises`, it then durably promises to
     /// await that decision. Answered by [`Response::Done`], by [`Response::Failed`] if it has made the call, or else by
     /// [`Response::InProgress`].
@@ -88,8 +83,6 @@ pub(crate) enum Request {
     /// Begins a copy of the server's replica that contains more entries than `after`, for a replica that is rebuilt.
     /// Answered by [`Response::Download`].
     CopyReplica { group: GroupId, after: u64 },
-    /// Tells which commands the program on `server`, the sender, can decode. Answered by [`Response::CommandTypes`].
-    CommandTypes { server: u64, types: CommandTypes },
     /// Asks which of these groups the server could [export](Self::Export). Answered by [`Response::Obstacles`].
     CanExport(Vec<GroupId>),
     /// Has all replicas of the server hold new commands back for this time, or ends that with a time of zero. Answered by
@@ -163,11 +156,6 @@ pub(crate) enum Response {
     /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
     /// connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),
-    /// The commands that the program on `server`, the responder, can decode.
-    CommandTypes {
-        server: u64,
-        types: CommandTypes,
-    },
     /// For each group in the request, why the server cannot export it, or `None` if it can.
     Obstacles(Vec<Option<Reason>>),
     /// The commit index of each replica of the server.

@@ -43,13 +43,11 @@ impl Request {
             Self::Bootstrap { .. }
             | Self::Join { .. }
             | Self::Versions(_)
-            | Self::PromiseVersions(_)
             | Self::VoteOnSkip { .. }
             | Self::Locate { .. }
             | Self::Repair(_)
             | Self::JoinProgress
             | Self::CopyReplica { .. }
-            | Self::CommandTypes { .. }
             | Self::CanExport(_)
             | Self::Pause { .. }
             | Self::Export(_) => Server,

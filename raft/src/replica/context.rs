@@ -4,10 +4,9 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use slog::Logger;
 
-use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache, programs::Programs};
+use super::{digests::Digests, failure::Failures, metadata_cache::MetadataCache, versions::Versions};
 use crate::{
     consensus::{Config, Envelope, Membership, NodeId},
-    data_dir::Versions,
     env::sync::RwLock,
     group::GroupId,
     health::Conditions,
@@ -50,7 +49,6 @@ pub(crate) struct ServerContext {
     pub(crate) initial_members: InitialMembers,
     pub(crate) metadata: Arc<MetadataCache>,
     pub(crate) versions: Arc<Versions>,
-    pub(crate) programs: Arc<Programs>,
     /// `None` after the server has stopped. Other handles may still exist then, and must not keep the directory locked.
     pub(crate) resources: RwLock<Option<NodeResources>>,
     /// `None` for a server that is alone and does not listen for others.

@@ -74,7 +74,6 @@ impl ReplicaSlot {
         initial: S,
     ) -> Self {
         let conditions = context.conditions.of_group(name);
-        context.programs.register::<S>(group);
         let initial = Arc::new(Mutex::new(initial));
         let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
             start_node(context, resources, group, spec, &initial, &config, &conditions)
@@ -124,14 +123,18 @@ impl ReplicaSlot {
             // This is called again after the repair.
             return Ok(());
         }
-        context.versions.begin_replica(self.group, self.known_version())?;
+        context.versions.register(self.group, self.known_version());
         let (node, stop) = match (runner.start)(context, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
             // The start has found new damage.
             Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
-            Err(error) => return Err(error),
+            Err(error) => {
+                // If the stored state has a later version, the start has failed only because of that.
+                context.versions.check(self.group)?;
+                return Err(error);
+            }
         };
         let core = node.status().core;
         // A node that is the only voter need not wait for an election timeout.
@@ -146,17 +149,9 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
-        let failures = Arc::clone(&context.failures);
-        let (programs, read_threads) = (Arc::clone(&context.programs), Arc::clone(&context.read_threads));
-        *self.replica.write() = Some(Arc::new(Replica {
-            group: self.group,
-            node,
-            state_type,
-            versions,
-            programs,
-            read_threads,
-            failures,
-        }));
+        let (failures, read_threads) = (Arc::clone(&context.failures), Arc::clone(&context.read_threads));
+        *self.replica.write() =
+            Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads, failures }));
         runner.stop = Some(stop);
         Ok(())
     }

@@ -34,12 +34,10 @@ const REQUESTS: Variants = &[
     ("bootstrap", SERVER),
     ("join", SERVER),
     ("versions", SERVER),
-    ("promise versions", SERVER),
     ("vote on skip", SERVER),
     ("join progress", SERVER),
     ("forwarded", NOBODY),
     ("copy replica", SERVER),
-    ("command types", SERVER),
     ("can export", SERVER),
     ("pause", SERVER),
     ("export", SERVER),
@@ -102,7 +100,7 @@ const SYSTEM_COMMANDS: Variants = &[
 
 /// The numbers of the two requests that contain a request to a group.
 const GROUP: u8 = 0;
-const FORWARDED: u8 = 15;
+const FORWARDED: u8 = 14;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {

@@ -1,11 +1,11 @@
-//! A new program has new commands, and its author has forgotten to increase the version.
+//! Clients and servers whose programs differ, in one process.
 
 use std::{path::Path, thread, time::Duration};
 
-use quorate::{Client, Group, Replicated, Server, runtime::RefusalReason, typed::CallError};
+use quorate::{Client, Replicated, Server, runtime::RefusalReason, server::ServerError, typed::CallError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{version_1, version_3};
+use super::{version_1, version_2, version_3};
 use crate::{
     log::Log,
     server::free_addresses,
@@ -35,32 +35,13 @@ impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C
 enum Old {
     #[default]
     Count,
-    Paint {
-        color: OldColor,
-    },
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-enum OldColor {
-    Red,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 enum New {
     #[default]
     Count,
-    Paint {
-        color: NewColor,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        layers: Option<u8>,
-    },
     Erase,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-enum NewColor {
-    Red,
-    Blue,
 }
 
 const SHORT: Duration = Duration::from_millis(300);
@@ -78,48 +59,13 @@ fn start_all<R: Replicated + Default>(data: &Path, addresses: &[String; 3], log:
     })
 }
 
-/// Repeats a call until it is refused for this reason, because under load it may also time out. It must never succeed.
-fn expect_refusal(reason: RefusalReason, call: impl Fn() -> Result<u64, CallError>) {
+/// Repeats a call until it is refused as unknown, because under load it may also time out. It must never succeed.
+fn expect_refusal(call: impl Fn() -> Result<u64, CallError>) {
     wait_until("the command is refused", || {
         let error = call().unwrap_err();
-        matches!(error, CallError::NotAccepted(refusal) if refusal.reason == reason)
+        matches!(error, CallError::NotAccepted(refusal) if refusal.reason == RefusalReason::UnknownCommand)
             && error.to_string().contains("update the program on all")
     });
-}
-
-#[test]
-fn a_command_that_another_server_cannot_decode_waits_until_all_are_updated() {
-    let (data, addresses, log) = (tempfile::tempdir().unwrap(), free_addresses::<3>(), Log::default());
-    let [first, second, third] = start_all::<Counter<Old>>(data.path(), &addresses, &log);
-    assert_eq!(first.call(Old::Count), Ok(1));
-    let update = |at| start::<Counter<New>>(data.path(), &addresses, at, &log);
-
-    first.stop().unwrap();
-    let first = update(0);
-    // The first command comes before the server has heard from the others.
-    let mut erased = first.call_async(New::Erase);
-    let paint = |color, layers| New::Paint { color, layers };
-    assert_eq!(first.call(paint(NewColor::Red, None)), Ok(2));
-    first.transfer(&addresses[0]).wait(PATIENCE).unwrap();
-    let impatient = Group::clone(&first).with_timeout(SHORT);
-    for command in [New::Erase, paint(NewColor::Blue, None), paint(NewColor::Red, Some(2))] {
-        expect_refusal(RefusalReason::VersionPending, || impatient.call(&command));
-    }
-    assert!(log.count("cannot decode its part") > 0);
-    assert_ne!(first.report().command_type, second.report().command_type);
-    assert_eq!((second.call(Old::Count), third.call(Old::Count)), (Ok(3), Ok(4)));
-
-    // A server that is down would not be able to apply the command either.
-    second.stop().unwrap();
-    let second = update(1);
-    assert_eq!(second.call(New::Count), Ok(5));
-    third.stop().unwrap();
-    expect_refusal(RefusalReason::VersionPending, || impatient.call(New::Erase));
-
-    let third = update(2);
-    assert_eq!(erased.wait(PATIENCE), Ok(6));
-    assert_eq!(third.call(paint(NewColor::Blue, Some(2))), Ok(7));
-    assert_eq!(first.report().command_type, third.report().command_type);
 }
 
 #[test]
@@ -129,8 +75,8 @@ fn a_client_that_is_updated_first_waits_for_the_servers() {
     let client = Client::<Counter<New>>::builder(addresses.clone()).timeout(PATIENCE).connect();
     assert_eq!(client.call(New::Count), Ok(1));
     let impatient = client.with_timeout(SHORT);
-    expect_refusal(RefusalReason::UnknownCommand, || impatient.call(New::Erase));
-    expect_refusal(RefusalReason::UnknownCommand, || impatient.query(New::Erase));
+    expect_refusal(|| impatient.call(New::Erase));
+    expect_refusal(|| impatient.query(New::Erase));
 
     let (mut call, mut query) = (client.call_async(New::Erase), client.query_async(New::Erase));
     assert!(call.wait(SHORT).is_err() && query.wait(SHORT).is_err());
@@ -148,4 +94,43 @@ fn a_report_shows_the_version_that_each_server_knows() {
     let versions =
         [first.report(), second.report()].map(|report| (report.state_version, report.known_state_version));
     assert_eq!(versions, [(1, 3), (1, 1)]);
+}
+
+#[test]
+fn an_old_program_stops_at_the_switch_however_often_it_is_started_and_loses_nothing() {
+    let (data, addresses, log) = (tempfile::tempdir().unwrap(), free_addresses::<1>(), Log::default());
+    let old = || start::<version_1::Points>(data.path(), &addresses, 0, &log);
+    let new = || start::<version_2::Points>(data.path(), &addresses, 0, &log);
+    assert_eq!(old().call(version_1::Command::Buy { cents: 150 }), Ok(1));
+    let server = new();
+    wait_until("version 2 has begun", || server.state_version() == 2);
+    assert_eq!(server.call(version_2::Command::Buy { cents: 150 }), Ok(3));
+    drop(server);
+
+    // The search for a call that ends the process would blame one at the fourth start.
+    for _ in 0..5 {
+        let server = old();
+        wait_until("the old program stops", || server.stop_reason().is_some());
+        let reason = server.wait().to_string();
+        assert!(reason.contains("start a program that supports version 2"), "{reason}");
+    }
+    assert_eq!(new().call(version_2::Command::Buy { cents: 150 }), Ok(5));
+}
+
+#[test]
+fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
+    let data = tempfile::tempdir().unwrap();
+    let builder = Server::open(data.path()).configure(|config| config.node.compact_after_bytes = 1_000);
+    let server = builder.start(version_2::Points::default()).unwrap().with_timeout(PATIENCE);
+    wait_until("version 2 has begun", || server.state_version() == 2);
+    // The next snapshot may have begun before the switch.
+    let enough = server.status().counters.snapshots_made + 2;
+    wait_until("a snapshot has version 2", || {
+        server.call(version_2::Command::Buy { cents: 150 }).unwrap();
+        server.status().counters.snapshots_made >= enough
+    });
+    drop(server);
+
+    let error = Server::open(data.path()).start(version_1::Points::default()).unwrap_err();
+    assert!(matches!(error, ServerError::ProgramTooOld(_)), "{error}");
 }
