@@ -179,7 +179,8 @@ impl Cluster {
             let log = DiskLog::open(path, DiskOptions::default(), logger.clone())?;
             let storage = log.group(GroupId::MAIN, id, initial_members)?;
             let identity = Identity { cluster: 1, node: id, incarnation: storage.incarnation() };
-            let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
+            let mut tcp = TcpOptions::default();
+            tcp.overrides.incarnations_in_memory = true;
             let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logger.clone())?;
             parts.push((id, storage, transport));
         }

@@ -108,7 +108,8 @@ fn main() -> Result<(), Failure> {
 fn measure(flags: &CommandLine, stores: &[Kept], with_snapshots: bool) -> Result<f64, Failure> {
     let directory = tempfile::tempdir()?;
     let compact_after_bytes = if with_snapshots { flags.compact_after_bytes } else { usize::MAX };
-    let options = Options { compact_after_bytes, snapshot_expansion_factor: 0, ..Options::default() };
+    let mut options = Options { compact_after_bytes, ..Options::default() };
+    options.overrides.snapshot_expansion_factor = 0;
     let cluster = Cluster::start_with(&options, |id, voters| {
         let store = stores.get(usize::try_from(id.0)? - 1).ok_or("there is a store for each node")?;
         Ok((store.clone(), log(&directory.path().join(id.to_string()), Membership::of_voters(voters))?))

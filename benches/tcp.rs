@@ -64,7 +64,9 @@ impl Protection {
             Self::Nothing => None,
             Self::Secret => Some(Secret::from_bytes("known to all nodes").expect("it is long enough")),
         };
-        TcpOptions { secret, incarnations_in_memory: true, ..TcpOptions::default() }
+        let mut options = TcpOptions { secret, ..TcpOptions::default() };
+        options.overrides.incarnations_in_memory = true;
+        options
     }
 }
 

@@ -83,17 +83,13 @@ impl LogLevel {
     }
 }
 
-/// If a snapshot is not acknowledged in this time, it is sent again. Maelstrom does not report that it has lost a
-/// message.
-const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
-
-/// How long a command waits for a leader. The node refuses it with the next tick, before the client's time is up. So the
-/// client learns that the command certainly has no effect.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
-
 /// The runtime gives up a request after so many election timeouts. The client has usually got an error by then: it waits
 /// for five round trips, and each of them is shorter than an election timeout.
 const REQUEST_TIMEOUT: u32 = 5;
+
+/// The minimum of that time. A command waits a fifth of it for a leader, which is 800 ms. The node refuses it with the
+/// next tick, before the client's time is up. So the client learns that the command certainly has no effect.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
 /// The maximum size of a command. A line between nodes contains it in base64, and must be shorter than
 /// [`LINE_BYTES_MAX`](maelstrom::raw::LINE_BYTES_MAX).
@@ -120,18 +116,17 @@ impl NodeOptions {
         let mut config = Config::new(id, of_node.wrapping_add(life.wrapping_mul(0xD1B5_4A32_D192_ED03)));
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
-        config.snapshot_ticks = self.ticks(SNAPSHOT_RETRY);
         config.max_entry_bytes = COMMAND_BYTES_MAX;
         config
     }
 
     /// Returns the options of the runtime.
     pub(crate) fn runtime(&self) -> Options {
+        let request_timeout =
+            self.election_timeout().saturating_mul(REQUEST_TIMEOUT).max(REQUEST_TIMEOUT_MIN);
         Options {
             tick: Duration::from_millis(self.tick_ms),
-            leader_timeout_ticks: self.ticks(LEADER_TIMEOUT),
-            read_timeout_ticks: self.election_ticks.saturating_mul(REQUEST_TIMEOUT),
-            unknown_after_ticks: self.election_ticks.saturating_mul(REQUEST_TIMEOUT),
+            request_timeout: Some(request_timeout),
             compact_after_bytes: self.compact_after_bytes,
             keep_entries: self.keep_entries,
             ..Options::default()
@@ -156,7 +151,11 @@ impl NodeOptions {
 
     /// Returns the options for its log on disk.
     pub(crate) fn disk(&self) -> DiskOptions {
-        DiskOptions { segment_bytes: self.segment_bytes, file_system: self.file_system(), seed: None }
+        DiskOptions {
+            segment_bytes: self.segment_bytes,
+            file_system: self.file_system(),
+            ..DiskOptions::default()
+        }
     }
 
     /// Returns the file system for its log.
@@ -166,11 +165,6 @@ impl NodeOptions {
         } else {
             Arc::new(LocalFileSystem)
         }
-    }
-
-    fn ticks(&self, time: Duration) -> u32 {
-        let ticks = time.as_millis() / u128::from(self.tick_ms.max(1));
-        u32::try_from(ticks).unwrap_or(u32::MAX).max(1)
     }
 }
 
@@ -210,10 +204,9 @@ mod tests {
     }
 
     #[test]
-    fn times_stay_the_same_when_ticks_get_longer() {
+    fn requests_get_more_time_when_ticks_get_longer() {
         let slow = parse(&["--tick-ms", "500"]).unwrap();
-        assert_eq!(slow.config(NodeId(1), 5, 1).snapshot_ticks, 6);
-        assert_eq!(slow.runtime().leader_timeout_ticks, 1);
+        assert_eq!(slow.runtime().request_timeout, Some(Duration::from_secs(35)));
         let glacial = parse(&["--tick-ms", "100000"]).unwrap();
         assert!(glacial.runtime().validate().is_ok());
     }
@@ -221,12 +214,12 @@ mod tests {
     #[test]
     fn defaults_leave_time_for_every_request_up_to_a_latency_of_250_ms() {
         let options = parse(&[]).unwrap();
-        let Options { tick, read_timeout_ticks, unknown_after_ticks, .. } = options.runtime();
+        let Options { tick, request_timeout, .. } = options.runtime();
         for (latency, of_maelstrom) in [(0, 1000), (100, 1000), (120, 1200), (250, 2500)] {
             let round_trip = Duration::from_millis(2 * latency);
             let timeout = options.client_timeout(round_trip);
             assert_eq!(timeout, Duration::from_millis(of_maelstrom));
-            assert!(tick * read_timeout_ticks.min(unknown_after_ticks) >= timeout);
+            assert!(request_timeout >= Some(timeout));
             assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");
         }
     }

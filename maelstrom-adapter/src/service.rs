@@ -1,13 +1,13 @@
 //! A replicated node, from its first message to its last.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use maelstrom::raw::{Handler, Message, Outbox, ReturnAddress};
 use maelstrom::{Error, ErrorCode, Result};
 use quorate::runtime::{Handle, Node, Outcome, RefusalReason};
-use quorate::{Envelope, MemStorage, Replicated, StorageWriter};
+use quorate::{Envelope, MemStorage, Replicated, SnapshotStatus, StorageWriter};
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 
@@ -148,7 +148,13 @@ impl<S: Replicated> Service<S> {
 impl<S: Replicated> Member<S> {
     fn receive_from_peer(&mut self, message: &Message<'_>) -> Result<(), PeerError> {
         match self.links.receive(message.sender(), message.body())? {
-            Arrival::ForThisNode(envelope) => self.arrived.push(envelope),
+            Arrival::ForThisNode(envelope) => {
+                // A leader repeats a snapshot only when the follower answers, so this needs no timer.
+                if self.links.take_overdue_snapshot(envelope.from, Instant::now()) {
+                    self.handle.report_snapshot(envelope.from, SnapshotStatus::Failure);
+                }
+                self.arrived.push(envelope);
+            }
             // If the queue is full, the message is lost, like any other may be.
             Arrival::ToPassOn(line) => drop(self.outbox.push_unless_full(&line)),
         }

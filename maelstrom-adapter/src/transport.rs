@@ -13,6 +13,7 @@
 //! the nodes that forward messages of the receiver.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use maelstrom::raw::Outbox;
 use parking_lot::Mutex;
 use quorate::wire::{self, WireError};
-use quorate::{EntryId, Envelope, Message, Transport};
+use quorate::{EntryId, Envelope, Message, NodeId, Transport};
 use serde::Deserialize;
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 use slog::{Logger, warn};
@@ -39,11 +40,17 @@ const RAFT: &str = "raft";
 /// If a buffer is larger than this after it was sent, its memory is freed.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
+/// After this time, a snapshot is reported as lost, because Maelstrom does not say that it has dropped a message. A
+/// leader whose snapshot was acknowledged ignores the report.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
+
 /// The links to the other nodes. The sending thread and the receiving thread share them.
 pub(crate) struct Links {
     cluster: Cluster,
     relay: Mutex<Relay>,
     latency: Mutex<Latency>,
+    /// When the latest snapshot for each node counts as lost.
+    snapshot_deadlines: Mutex<BTreeMap<NodeId, Instant>>,
     begin: Instant,
 }
 
@@ -52,7 +59,14 @@ impl Links {
     pub(crate) fn new(cluster: Cluster, timeout: Duration) -> Arc<Self> {
         let relay = Relay::new(cluster.own_position(), cluster.names().len(), timeout);
         let latency = Mutex::new(Latency::new(cluster.names().len()));
-        Arc::new(Self { cluster, relay: Mutex::new(relay), latency, begin: Instant::now() })
+        let snapshot_deadlines = Mutex::default();
+        Arc::new(Self {
+            cluster,
+            relay: Mutex::new(relay),
+            latency,
+            snapshot_deadlines,
+            begin: Instant::now(),
+        })
     }
 
     /// Returns the members of the cluster.
@@ -63,6 +77,12 @@ impl Links {
     /// Returns how long a message to another node and its answer usually take.
     pub(crate) fn round_trip(&self) -> Duration {
         self.relay.lock().round_trip
+    }
+
+    /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each snapshot.
+    pub(crate) fn take_overdue_snapshot(&self, node: NodeId, now: Instant) -> bool {
+        let mut deadlines = self.snapshot_deadlines.lock();
+        deadlines.get(&node).is_some_and(|deadline| *deadline <= now) && deadlines.remove(&node).is_some()
     }
 
     /// Handles a message with this body from the node `sender`.
@@ -167,6 +187,9 @@ impl PeerTransport {
             warn!(self.logger, "{} is not in the cluster -> drop a message to it", envelope.to);
             return;
         };
+        if matches!(envelope.message, Message::SnapshotRequest { .. }) {
+            self.links.snapshot_deadlines.lock().insert(envelope.to, Instant::now() + SNAPSHOT_RETRY);
+        }
         self.encoded.clear();
         if let Err(error) = wire::encode(envelope, &mut self.encoded) {
             // The leader sends the snapshot again later, and the node tries again to read it.

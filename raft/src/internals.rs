@@ -5,6 +5,7 @@ mod raw_client;
 
 pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
+    overrides::Overrides,
     runtime::simulated::{
         Applier, ApplyJob, ApplyReport, ApplyReports, Completion, Control, Driver, Effects, GuardChange,
         GuardReader, LoopWaker, MainLoop, PeerEvent, Questions, ReplySender, Request, Senders, SnapshotMade,

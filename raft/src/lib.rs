@@ -104,6 +104,7 @@ mod error;
 mod group;
 mod health;
 mod metadata;
+mod overrides;
 mod protocol;
 mod repair;
 mod replica;

@@ -207,7 +207,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Makes all [commits](Self::commit) durable. The node calls this before it compacts the log or takes a snapshot,
-    /// [some time](crate::Options::sync_state_after) after a commit, and when it stops.
+    /// a second after a commit, and when it stops.
     ///
     /// # Errors
     /// A [`StateError`] stops the node. After a restart, it continues from an earlier commit.

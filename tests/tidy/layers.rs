@@ -12,7 +12,7 @@ use super::{
 const LAYERS: [(&str, &str); 5] = [
     (
         "",
-        "consensus env util group logging metrics health state_machine storage transport runtime \
+        "consensus env util overrides group logging metrics health state_machine storage transport runtime \
          task sessions typed metadata protocol error data_dir backup recovery repair replica client cluster rpc dashboard server \
          internals guide",
     ),

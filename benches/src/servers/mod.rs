@@ -69,7 +69,8 @@ impl Servers {
             let directory = directory.join(id.0.to_string());
             let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logging::discard())?;
             let identity = Identity { cluster: 1, node: id, incarnation: log.incarnation() };
-            let tcp = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
+            let mut tcp = TcpOptions::default();
+            tcp.overrides.incarnations_in_memory = true;
             let transport = TcpTransport::bind("127.0.0.1:0", identity, tcp, logging::discard())?;
             let (options, config) = (Options::default(), Config::new(id, 1));
             let [heartbeat, election] =

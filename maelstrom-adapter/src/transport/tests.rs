@@ -1,6 +1,6 @@
 //! Tests what nodes send to each other, and what they accept.
 
-use quorate::{Bytes, LogIndex, NodeId, Proposal, Term};
+use quorate::{Bytes, LogIndex, Membership, Proposal, Snapshot, SnapshotData, Term};
 
 use super::*;
 
@@ -113,4 +113,18 @@ fn a_message_is_passed_on_once_and_keeps_its_sender() {
     let false_name = passed_on.replace(r#""from":"a""#, r#""from":"b\"""#);
     assert_eq!(receive(&false_name, "c", "a"), Err(PeerError::Stranger { from: "b\"".into() }.to_string()));
     assert!(receive(&passed_on, "a", "b\"").is_err(), "a node's own message comes back to it");
+}
+
+#[test]
+fn a_snapshot_is_reported_as_lost_once_when_its_time_is_over() {
+    let (links, logger) = (links("a"), Logger::root(slog::Discard, slog::o!()));
+    let mut transport = PeerTransport::new(Arc::clone(&links), Outbox::default(), logger);
+    let membership = Membership::of_voters([1, 2, 3].map(NodeId));
+    let snapshot = Box::new(Snapshot { last: EntryId::new(3, 7), membership, data: SnapshotData::default() });
+    let before = Instant::now();
+    transport.append(&Envelope { message: Message::SnapshotRequest { snapshot }, ..heartbeat(1, 2) });
+    transport.append(&heartbeat(1, 3));
+    let later = Instant::now() + SNAPSHOT_RETRY;
+    assert!(!links.take_overdue_snapshot(NodeId(2), before));
+    assert_eq!([3, 2, 2].map(|node| links.take_overdue_snapshot(NodeId(node), later)), [false, true, false]);
 }

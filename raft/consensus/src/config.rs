@@ -25,6 +25,9 @@ pub struct Config {
     ///
     /// This must be much larger than `heartbeat_ticks`. If it is too small, a short delay on the network triggers an
     /// election. If it is too large, the cluster is without a leader for longer when one has failed.
+    ///
+    /// Other timeouts are derived from it. A leader steps down if a write is not durable after five election timeouts.
+    /// It considers a snapshot lost after ten election timeouts without a [report](super::RawNode::report_snapshot).
     #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 
@@ -95,28 +98,12 @@ pub struct Config {
     #[doc(alias = "max_uncommitted_size")]
     pub max_uncommitted_bytes: usize,
 
-    /// The maximum number of reads that may wait on this node to be confirmed by a quorum, or for the entries that they need.
-    /// Beyond that, the node refuses reads. A leader ignores further reads of its followers, which time out after two
-    /// election timeouts. Default: 65,536.
-    ///
-    /// Each read waits for two election timeouts at most to be confirmed, and takes about 100 bytes. If this is too small, reads are
-    /// refused when many come at once. If it is too large, a node without a quorum uses much memory.
-    pub max_pending_reads: usize,
-
     /// The maximum size of a proposal, in bytes. Larger ones are refused. Default: 8 MiB.
     pub max_entry_bytes: usize,
 
-    /// The maximum size of the committed entries in one [`Ready`](super::Ready), in bytes. It always contains at least
-    /// one entry, if there are any. Default: 16 MiB.
-    ///
-    /// If this is too small, more `Ready`s are needed. If it is too large, heartbeats have to wait while one `Ready` is
-    /// applied.
-    #[doc(alias = "max_committed_size_per_ready")]
-    pub max_committed_bytes_per_ready: usize,
-
     /// The maximum size of committed entries that were handed out and are not applied yet, in bytes. Beyond that, no
-    /// more are handed out until the state machine has caught up. The entries of one `Ready` are always allowed.
-    /// Default: 64 MiB.
+    /// more are handed out until the state machine has caught up. The entries of one `Ready` are always allowed:
+    /// up to 16 MiB, or a single larger entry. Default: 64 MiB.
     ///
     /// This matters to a driver that applies entries on another thread. If it is too small, the state machine has
     /// nothing to do between two batches. If it is too large, a slow state machine causes much memory to be used.
@@ -129,27 +116,31 @@ pub struct Config {
     /// time.
     pub max_log_bytes_in_memory: usize,
 
-    /// How long, in ticks, a leader waits for a snapshot to arrive at a follower while the transport
-    /// [reports](super::RawNode::report_snapshot) no progress. After that, it asks the follower which entry it needs.
-    /// Default: 100.
-    ///
-    /// This does not limit the whole transfer: a snapshot may take hours, as long as more of it arrives. If the
-    /// transport reports no progress at all and this is too small, a large snapshot is sent twice. If it is too large
-    /// and a report is lost, the follower has to wait.
-    pub snapshot_ticks: u32,
-
-    /// How long, in ticks, a leader waits for a write to become durable before it steps down. Default: 50.
-    ///
-    /// If this is too small, a leader with a slow disk steps down, and the next one may have the same kind of disk. If
-    /// it is too large, the cluster has to wait for a leader whose disk hangs.
-    pub write_stall_ticks: u32,
-
     /// The last entry that the state machine contains when the node starts. The node hands out what comes after it, beginning
     /// with the snapshot in storage if that is later. Default: 0, for a state machine that starts empty.
     ///
     /// A state machine that keeps its state across restarts must store this index in the same transaction as the state, and
     /// pass it here. Otherwise, it is handed the same commands again.
     pub applied: LogIndex,
+
+    #[doc(hidden)]
+    pub overrides: ConfigOverrides,
+}
+
+/// Limits that only tests change, so that they can reach them. This is not part of the public API.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConfigOverrides {
+    /// The maximum number of reads that wait on this node for a quorum, or for the entries that they need. Each takes
+    /// about 100 bytes. Beyond that, the node refuses reads, and a leader ignores those of its followers.
+    pub max_pending_reads: usize,
+    /// The maximum size of the committed entries in one `Ready`, unless it has only one. Heartbeats have to wait while
+    /// a `Ready` is applied.
+    pub max_committed_bytes_per_ready: usize,
+    /// Replaces the result of `Config::snapshot_ticks`.
+    pub snapshot_ticks: Option<u32>,
+    /// Replaces the result of `Config::write_stall_ticks`.
+    pub write_stall_ticks: Option<u32>,
 }
 
 /// Why a configuration is not valid.
@@ -197,14 +188,16 @@ impl Config {
             max_inflight_messages: 256,
             max_inflight_bytes: 16 << 20,
             max_uncommitted_bytes: 64 << 20,
-            max_pending_reads: 65_536,
             max_entry_bytes: 8 << 20,
-            max_committed_bytes_per_ready: 16 << 20,
             max_applying_bytes: 64 << 20,
             max_log_bytes_in_memory: 1 << 20,
-            snapshot_ticks: 100,
-            write_stall_ticks: 50,
             applied: LogIndex::ZERO,
+            overrides: ConfigOverrides {
+                max_pending_reads: 65_536,
+                max_committed_bytes_per_ready: 16 << 20,
+                snapshot_ticks: None,
+                write_stall_ticks: None,
+            },
         }
     }
 
@@ -214,6 +207,17 @@ impl Config {
     pub fn with_random_seed(id: NodeId) -> Self {
         use std::hash::{BuildHasher as _, RandomState};
         Self::new(id, RandomState::new().hash_one(id))
+    }
+
+    /// Returns how long a leader waits for a snapshot to arrive while the transport reports no progress. A snapshot may
+    /// take hours, as long as more of it arrives.
+    pub(crate) fn snapshot_ticks(&self) -> u32 {
+        self.overrides.snapshot_ticks.unwrap_or(self.election_ticks.saturating_mul(10))
+    }
+
+    /// Returns how long a leader waits for a write to become durable before it steps down.
+    pub(crate) fn write_stall_ticks(&self) -> u32 {
+        self.overrides.write_stall_ticks.unwrap_or(self.election_ticks.saturating_mul(5))
     }
 
     /// Checks that a node can run with this configuration.
@@ -226,11 +230,9 @@ impl Config {
         }
         let at_least_one = [
             ("heartbeat_ticks", self.heartbeat_ticks as usize),
-            ("snapshot_ticks", self.snapshot_ticks as usize),
             ("max_inflight_messages", self.max_inflight_messages),
             ("max_entry_bytes", self.max_entry_bytes),
             ("max_applying_bytes", self.max_applying_bytes),
-            ("max_pending_reads", self.max_pending_reads),
         ];
         if let Some((name, _)) = at_least_one.iter().find(|(_, value)| *value == 0) {
             return Err(ConfigError::Zero(name));
@@ -261,5 +263,15 @@ mod tests {
         assert_eq!(f3_lease_without_loyalty, Err(ConfigError::LeaseWithoutCheckQuorum));
         let windowless = Config { max_inflight_messages: 0, ..sound };
         assert_eq!(windowless.validate(), Err(ConfigError::Zero("max_inflight_messages")));
+    }
+
+    #[test]
+    fn timeouts_grow_with_the_election_timeout() {
+        for (election_ticks, expected) in
+            [(10, (100, 50)), (30, (300, 150)), (u32::MAX, (u32::MAX, u32::MAX))]
+        {
+            let config = Config { election_ticks, ..Config::new(NodeId(1), 7) };
+            assert_eq!((config.snapshot_ticks(), config.write_stall_ticks()), expected);
+        }
     }
 }

@@ -279,7 +279,7 @@ pub enum ReadError {
     /// No leader is known: an election is in progress, or this node is cut off.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
-    /// Too many reads are waiting ([`Config::max_pending_reads`](super::Config::max_pending_reads)).
+    /// Too many reads are waiting: a node accepts 65,536 at a time.
     #[error("{pending} reads wait already: try again in a moment, and see whether a quorum is up")]
     Busy {
         /// The number of reads that are waiting.

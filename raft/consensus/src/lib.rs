@@ -150,7 +150,7 @@ mod types;
 #[cfg(feature = "prost")]
 pub mod wire;
 
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, ConfigOverrides};
 pub use entries::{Entries, NotContiguous};
 pub use entry::{Context, Entry, EntryKind, ForwardId, Proposal};
 pub use error::{

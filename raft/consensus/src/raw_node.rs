@@ -333,7 +333,7 @@ impl RawNode {
     }
 
     /// Reports the progress of a snapshot that the transport delivers to `node`. If nothing is reported for
-    /// [`Config::snapshot_ticks`], a leader assumes that the snapshot was lost.
+    /// ten election timeouts, a leader assumes that the snapshot was lost.
     pub fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
         self.call(|raft| raft.report_snapshot(node, status));
     }
@@ -607,7 +607,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     raft.send_forwards();
     // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
     raft.replicate()?;
-    let max_bytes = raft.config.max_committed_bytes_per_ready;
+    let max_bytes = raft.config.overrides.max_committed_bytes_per_ready;
     if let Err(error) = raft.log.take_applicable(max_bytes, &mut ready.committed_entries) {
         ready.committed_entries.clear();
         let Snapshot { last, membership, .. } = raft.log.restore_stored(error)?;

@@ -91,7 +91,11 @@ impl RestoredCluster {
     ) -> Result<Self, RestoredClusterError> {
         // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
         // files with the configured size.
-        let options = DiskOptions { segment_bytes: 16 << 20, file_system: Arc::clone(&files), seed: None };
+        let options = DiskOptions {
+            segment_bytes: 16 << 20,
+            file_system: Arc::clone(&files),
+            ..DiskOptions::default()
+        };
         let lock = claim(&*files, path).map_err(|source| failed(path, source))?;
         let lock = lock.ok_or_else(|| RestoredClusterError::NotEmpty(path.to_owned()))?;
         let log = DiskLog::open(path.join("log"), options, logging::discard())?;

@@ -140,9 +140,8 @@ pub enum StopReason {
         /// The message of the panic.
         message: Arc<str>,
     },
-    /// The node was stopped, but a part of it did not finish within
-    /// [`Options::stop_timeout`](super::Options::stop_timeout). The thread of that part was left behind, together with
-    /// the storage or the state machine that it uses.
+    /// The node was stopped, but a part of it did not finish within 10 seconds. The thread of that part was left
+    /// behind, together with the storage or the state machine that it uses.
     #[error("stopped, but {0} hangs: end this process before you start the node again")]
     Hung(Part),
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::overrides::Overrides;
+
 /// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of the
 /// consensus algorithm itself are in [`Config`](crate::Config).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,47 +27,16 @@ pub struct Options {
     /// much memory, and every request waits for a long time.
     pub max_pending_requests: usize,
 
-    /// The maximum number of messages from peers in the node's queue. Beyond it, messages are dropped, and the peers
-    /// send them again. Default: 4,096.
+    /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has confirmed
+    /// is refused. The outcome of a command in the log is [`Unknown`](super::Outcome::Unknown) if its leader has stepped
+    /// down that long ago, or if nothing was applied in that time. Default: `None`, which means ten election timeouts.
     ///
-    /// If this is too small, a burst of messages costs an additional round trip. If it is too large, a node that was
-    /// suspended first has to process messages that are out of date.
-    pub max_pending_messages: usize,
-
-    /// The maximum number of messages from peers that the node processes before it looks at its clock and at the
-    /// requests of clients. Default: 1,024.
+    /// By default, a command is refused at once if no leader is known, so that its client can ask another node. If you
+    /// set a timeout, the command first waits a fifth of it for a leader. Set it if your clients cannot ask another node.
     ///
-    /// If this is too small, batches are smaller. If it is too large, clients have to wait while peers send much.
-    pub max_messages_per_turn: usize,
-
-    /// The maximum number of commands and queries that the node processes before it looks at the messages of its peers
-    /// again. Default: 1,024.
-    ///
-    /// If this is too small, batches are smaller, so the node writes to its disk more often. If it is too large, peers
-    /// have to wait while clients send much, and heartbeats are late.
-    pub max_requests_per_turn: usize,
-
-    /// The time, in ticks, for which a command waits for a leader if none is known. After that it is refused. Default:
-    /// 0. The command is then refused at once, so that its client can ask another node.
-    ///
-    /// With a value of two or three election timeouts, clients wait during an election instead of seeing errors. If
-    /// this is too large, they wait for a cluster that has no quorum.
-    pub leader_timeout_ticks: u32,
-
-    /// The time, in ticks, for which a command in the log may stay undecided after its leader has stepped down, or
-    /// while nothing is applied. After that, its outcome is [`Unknown`](super::Outcome::Unknown). Default: 100.
-    ///
-    /// Set this to a few election timeouts, because the next leader usually decides what becomes of the command. If it
-    /// is too small, clients get an unknown outcome although the real one would soon be known. If it is too large, they
-    /// wait for a cluster that has no quorum.
-    pub unknown_after_ticks: u32,
-
-    /// The time, in ticks, for which the node repeats a query that no leader has confirmed. After that the query is
-    /// refused. Default: 100.
-    ///
-    /// Set this to a few election timeouts. If it is too small, queries fail at every change of leaders. If it is too
-    /// large, clients wait for a cluster that has no quorum.
-    pub read_timeout_ticks: u32,
+    /// If this is less than a few election timeouts, requests fail at every change of leaders. If it is too large,
+    /// clients wait for a cluster that has no quorum.
+    pub request_timeout: Option<Duration>,
 
     /// The maximum time, in ticks, for which a node that is [stopped](super::Node::stop) first tries to transfer its
     /// leadership, and to answer the commands and queries that it has accepted. 0 disables this. Default: 20.
@@ -76,14 +47,6 @@ pub struct Options {
 
     /// The threads on which the state machine is called. Default: [`ApplyOn::Worker`].
     pub apply_on: ApplyOn,
-
-    /// The time for which a node that [stops](super::Node::stop) waits until its threads have finished their work, and
-    /// then until the node itself has ended. Default: 10 s. After that, clients that wait for this work get an unknown
-    /// outcome, and the thread that hangs is left behind.
-    ///
-    /// If this is too small, the node gives up a write or a batch that is only slow, and the storage may still be in
-    /// use when `stop` returns. If it is too large, a disk that hangs keeps the process from ending.
-    pub stop_timeout: Duration,
 
     /// The maximum number of rounds in which a new voter must catch up with the log (thesis §4.2.1). In each round, the
     /// leader sends the entries that the log contained when the round began. The node has caught up when a round takes
@@ -106,17 +69,13 @@ pub struct Options {
     /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value, with
     /// [`Config::seed`](crate::Config::seed). So the nodes of a cluster make their snapshots at different times.
     ///
+    /// After the node has made a snapshot of more than 1 MiB, the next one also waits until the applied entries are four
+    /// times as large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth, and the log may need five
+    /// times as much room as the snapshot.
+    ///
     /// If this is too small, the node writes the whole state too often. If it is too large, the log takes much room on
     /// the disk, and a node needs longer to start.
     pub compact_after_bytes: usize,
-
-    /// After a snapshot of more than 1 MiB, the next one also waits until the applied entries are this many times as large
-    /// (thesis, §5.1.3). So a large state is written less often, and snapshots take a fixed share of the disk's bandwidth.
-    /// Default: 4. With 0, only [`compact_after_bytes`](Self::compact_after_bytes) counts.
-    ///
-    /// The log needs up to five quarters of this multiple on the disk, and a node applies it again when it starts.
-    /// Only snapshots that the node has made itself since its start count.
-    pub snapshot_expansion_factor: u32,
 
     /// The number of entries that stay in the log although the snapshot contains them. They are kept for followers that
     /// are a little behind. Default: 4,096.
@@ -138,20 +97,15 @@ pub struct Options {
     /// follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
-    /// The time after a commit at which a state [on disk](crate::typed::OnDiskStateMachine) is made durable. Default:
-    /// 1 s. A state that has not changed is left alone.
-    ///
-    /// Nothing that was acknowledged depends on this, because the log has the commands. If it is too small, commands
-    /// often wait for the disk. If it is too large, each sync takes long, and more commands are applied again after a
-    /// power failure.
-    pub sync_state_after: Duration,
-
     /// The minimum [epoch](super::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
     /// If a cluster is set up again, for example from a backup, its terms begin at 1 again. Then give all nodes the
     /// same greater epoch, such as the date (20270131). Otherwise the new tokens would be smaller than those that
     /// resources have seen. A [`Server`](crate::Server) does this by itself.
     pub epoch: u64,
+
+    #[doc(hidden)]
+    pub overrides: Overrides,
 }
 
 impl Default for Options {
@@ -159,23 +113,16 @@ impl Default for Options {
         Self {
             tick: Duration::from_millis(50),
             max_pending_requests: 16_384,
-            max_pending_messages: 4_096,
-            max_messages_per_turn: 1_024,
-            max_requests_per_turn: 1_024,
-            leader_timeout_ticks: 0,
-            unknown_after_ticks: 100,
-            read_timeout_ticks: 100,
+            request_timeout: None,
             stop_transfer_ticks: 20,
             apply_on: ApplyOn::Worker,
-            stop_timeout: Duration::from_secs(10),
             catch_up_rounds: 10,
             catch_up_ticks: 12_000,
             compact_after_bytes: 64 << 20,
-            snapshot_expansion_factor: 4,
             keep_entries: 4_096,
             catch_up_log_bytes: 1 << 30,
-            sync_state_after: Duration::from_secs(1),
             epoch: 0,
+            overrides: Overrides::default(),
         }
     }
 }
@@ -223,11 +170,7 @@ impl Options {
         let is_zero = [
             ("tick", self.tick.is_zero()),
             ("max_pending_requests", self.max_pending_requests == 0),
-            ("max_pending_messages", self.max_pending_messages == 0),
-            ("max_messages_per_turn", self.max_messages_per_turn == 0),
-            ("max_requests_per_turn", self.max_requests_per_turn == 0),
-            ("unknown_after_ticks", self.unknown_after_ticks == 0),
-            ("read_timeout_ticks", self.read_timeout_ticks == 0),
+            ("request_timeout", self.request_timeout == Some(Duration::ZERO)),
             ("catch_up_rounds", self.catch_up_rounds == 0),
             ("catch_up_ticks", self.catch_up_ticks == 0),
         ];
@@ -235,6 +178,26 @@ impl Options {
             Some((name, _)) => Err(OptionsError { name }),
             None => Ok(()),
         }
+    }
+
+    /// Returns how long a command waits for a leader if none is known.
+    pub(crate) fn leader_timeout_ticks(&self) -> u64 {
+        self.overrides.leader_timeout_ticks.unwrap_or_else(|| self.request_ticks().unwrap_or(0) / 5).into()
+    }
+
+    /// Returns how long a command in the log may stay undecided.
+    pub(crate) fn unknown_after_ticks(&self, election_ticks: u64) -> u64 {
+        self.overrides.unknown_after_ticks.or(self.request_ticks()).map_or(10 * election_ticks, u64::from)
+    }
+
+    /// Returns how long the node repeats a query that no leader has confirmed.
+    pub(crate) fn read_timeout_ticks(&self, election_ticks: u64) -> u64 {
+        self.overrides.read_timeout_ticks.or(self.request_ticks()).map_or(10 * election_ticks, u64::from)
+    }
+
+    fn request_ticks(&self) -> Option<u32> {
+        let ticks = self.request_timeout?.as_nanos().div_ceil(self.tick.as_nanos());
+        Some(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 }
 
@@ -247,5 +210,20 @@ mod tests {
         assert_eq!(Options::default().validate(), Ok(()));
         let timeless = Options { tick: Duration::ZERO, ..Options::default() };
         assert_eq!(timeless.validate(), Err(OptionsError { name: "tick" }));
+    }
+
+    #[test]
+    fn request_timeout_decides_how_long_commands_and_queries_wait() {
+        let ticks = |request_timeout, election_ticks| {
+            let options = Options { request_timeout, ..Options::default() };
+            let unknown_after = options.unknown_after_ticks(election_ticks);
+            assert_eq!(options.read_timeout_ticks(election_ticks), unknown_after);
+            (options.leader_timeout_ticks(), unknown_after)
+        };
+        assert_eq!(ticks(None, 10), (0, 100));
+        assert_eq!(ticks(None, 30), (0, 300));
+        assert_eq!(ticks(Some(Duration::from_secs(4)), 14), (16, 80));
+        assert_eq!(ticks(Some(Duration::from_millis(1)), 10), (0, 1));
+        assert_eq!(ticks(Some(Duration::MAX), 10).1, u64::from(u32::MAX));
     }
 }

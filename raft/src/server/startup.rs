@@ -24,10 +24,6 @@ use crate::{
 /// The maximum number of connections to a server that is starting.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 
-/// Before they create a cluster, servers listen for the nodes of an existing one for a little longer than their pause
-/// between two attempts to connect. They assume that it is at most this, because they would never begin if it had no limit.
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
-
 impl Settings {
     /// Does everything that must happen before the server runs, up to its admission to a cluster.
     pub(super) fn enter_cluster(mut self) -> Result<Admitted, ServerError> {
@@ -174,9 +170,11 @@ impl Settings {
             BootstrapMode::Create(addresses) => (initial_addresses(addresses, address)?, &[][..]),
             BootstrapMode::Join(members) => (BTreeSet::new(), &members[..]),
         };
+        // Before they create a cluster, servers listen for the nodes of an existing one for a little longer than their
+        // pause between two attempts to connect.
         let listens_for = match initial.len() {
             1 => Duration::ZERO,
-            _ => self.config.tcp.max_backoff.min(BACKOFF_MAX).mul_f64(1.25),
+            _ => self.config.tcp.overrides.max_backoff.mul_f64(1.25),
         };
         let (takes_over, former_node, is_learner) =
             (self.takes_over, self.former.map(|former| former.node), self.is_learner);

@@ -96,7 +96,7 @@ impl DiskLog {
             listing = Listing::read(files, directory)?;
         }
         let mut open = OpenLog::new(recover(&listing, &options, on_damage, conditions)?, lock);
-        if options.seed.is_none() {
+        if options.overrides.log_seed.is_none() {
             open.start_thread().context("start a thread for", directory)?;
         }
         let resumed = open.writer().and_then(|mut writer| {
@@ -214,7 +214,7 @@ fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
 fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     let (files, sequence, size) = (&*options.file_system, FIRST_SEQUENCE, options.segment_bytes);
     let header = Header {
-        log: options.seed.unwrap_or_else(random_u64),
+        log: options.overrides.log_seed.unwrap_or_else(random_u64),
         sequence,
         size,
         previous_end: Offsets::default(),

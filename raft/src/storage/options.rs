@@ -3,7 +3,10 @@
 use std::{fmt, sync::Arc};
 
 use super::format::entry::Position;
-use crate::env::{FileSystem, file_system};
+use crate::{
+    env::{FileSystem, file_system},
+    overrides::Overrides,
+};
 
 /// The options of a [`DiskLog`](super::DiskLog). Start with the default, and change only what you need.
 #[derive(Clone, Debug)]
@@ -22,10 +25,8 @@ pub struct DiskOptions {
     /// [`Server`](crate::Server) keeps its identity there too.
     pub file_system: Arc<dyn FileSystem>,
 
-    /// Makes a test reproducible. Default: `None`. With a seed, the log starts no thread, and a new log gets the seed as its id.
-    ///
-    /// Never set this for real data. The id has to be random, because the disk's blocks may still contain an earlier log.
-    pub seed: Option<u64>,
+    #[doc(hidden)]
+    pub overrides: Overrides,
 }
 
 impl DiskOptions {
@@ -38,7 +39,11 @@ impl DiskOptions {
 
 impl Default for DiskOptions {
     fn default() -> Self {
-        Self { segment_bytes: Self::SEGMENT_BYTES_DEFAULT, file_system: file_system(), seed: None }
+        Self {
+            segment_bytes: Self::SEGMENT_BYTES_DEFAULT,
+            file_system: file_system(),
+            overrides: Overrides::default(),
+        }
     }
 }
 

@@ -70,7 +70,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// Reports the state of the snapshot that is being sent to `node`.
     ///
     /// The leader waits as long as the snapshot is reported to be [arriving](SnapshotStatus::InProgress). After
-    /// [`Config::snapshot_ticks`](crate::Config::snapshot_ticks) without a report, it considers the snapshot lost. A
+    /// ten election timeouts without a report, it considers the snapshot lost. A
     /// few reports within that time are enough.
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus);
 }

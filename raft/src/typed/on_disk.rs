@@ -136,7 +136,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 
     /// Makes all commits durable, also while views are open. Everything is committed when this is called.
     ///
-    /// The library calls this [a second](crate::Options::sync_state_after) after a commit, when the server stops, before
+    /// The library calls this a second after a commit, when the server stops, before
     /// a snapshot, and before it deletes the commands from its log.
     ///
     /// # Errors

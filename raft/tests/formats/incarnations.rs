@@ -17,9 +17,9 @@ use crate::files;
 /// Each knows node 2 with the incarnation 1002.
 const FILES: [&str; 1] = ["incarnations-1"];
 
-fn bind(node: u64, incarnation: u64, options: TcpOptions) -> TcpTransport {
+fn bind(node: u64, incarnation: u64, mut options: TcpOptions) -> TcpTransport {
     let identity = Identity { cluster: 7, node: NodeId(node), incarnation };
-    let options = TcpOptions { incarnations_in_memory: true, ..options };
+    options.overrides.incarnations_in_memory = true;
     TcpTransport::bind("127.0.0.1:0", identity, options, logging::discard()).unwrap()
 }
 

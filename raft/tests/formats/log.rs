@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 use quorate::{
     ChangeStep, ConfChange, Context, DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, EntryKind,
     GroupId, HardState, LogIndex, Membership, NodeId, Proposal, Ready, Storage as _, StorageWriter as _,
-    Term, logging, storage::OpenError,
+    Term, internals::Overrides, logging, storage::OpenError,
 };
 
 use crate::{files, server::copy};
@@ -27,7 +27,7 @@ fn open(directory: &Path) -> DiskStorage {
 fn open_log(directory: &Path) -> DiskLog {
     let options = DiskOptions {
         segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
-        seed: Some(7),
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
         ..DiskOptions::default()
     };
     DiskLog::open(directory, options, logging::discard()).unwrap()

@@ -237,7 +237,6 @@ fn core(id: NodeId, disk: &MemStorage) -> RawNode {
     config.pre_vote = false;
     config.check_quorum = false;
     config.election_ticks = 1 << 20;
-    config.write_stall_ticks = 1 << 20;
     config.forward_proposals = false;
     // With a single entry in each append, there are more possible orders.
     config.max_message_bytes = 0;

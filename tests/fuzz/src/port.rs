@@ -68,7 +68,7 @@ impl Port {
         let of_client = secret.derive(Role::Client).expect("a weaker secret");
         let builder = Server::open(directory.path()).listen("127.0.0.1:0").secret(secret);
         let builder = builder.logger(quorate::logging::discard()).configure(|config| {
-            (config.disk.segment_bytes, config.tcp.handshake_timeout) = (1 << 20, TIMEOUT);
+            (config.disk.segment_bytes, config.tcp.timeout) = (1 << 20, TIMEOUT);
         });
         let server = builder.start(Recorder::default()).expect("a server").with_timeout(TIMEOUT);
         let group = server.group("g").start(Recorder::default()).expect("a group");
@@ -76,8 +76,7 @@ impl Port {
         server.call(None).expect("the server applies commands");
         let address = server.report().address;
         let bystander = Client::builder([&address]).secret(of_client.clone()).timeout(TIMEOUT).connect();
-        let credential =
-            TcpOptions { secret: Some(of_client), handshake_timeout: TIMEOUT, ..TcpOptions::default() };
+        let credential = TcpOptions { secret: Some(of_client), timeout: TIMEOUT, ..TcpOptions::default() };
         let protected = protected(&server);
         Self { bystander, server, address, credential, started, protected, _directory: directory }
     }

@@ -21,12 +21,12 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
         config.max_inflight_bytes = 120;
         config.max_uncommitted_bytes = 100;
         config.max_entry_bytes = 50;
-        config.max_committed_bytes_per_ready = 50;
+        config.overrides.max_committed_bytes_per_ready = 50;
         config.max_log_bytes_in_memory = 50;
     }
     if is_set(6) {
-        config.snapshot_ticks = 5;
-        config.write_stall_ticks = 5;
+        config.overrides.snapshot_ticks = Some(5);
+        config.overrides.write_stall_ticks = Some(5);
     }
     config
 }

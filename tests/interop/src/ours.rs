@@ -33,7 +33,7 @@ impl Ours {
         config.priority = settings.priority;
         config.max_message_bytes = settings.max_message_bytes;
         config.max_inflight_messages = settings.max_inflight_messages;
-        config.snapshot_ticks = settings.snapshot_ticks;
+        config.overrides.snapshot_ticks = Some(settings.snapshot_ticks);
         // Compacted entries must not be available from memory either.
         config.max_log_bytes_in_memory = 0;
         let disk = MemStorage::with_voters(voters.iter().copied().map(NodeId));

@@ -438,7 +438,7 @@ impl Raft {
     /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers from
     /// electing another one. So it steps down.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
-        let (limit, oldest) = (self.config.write_stall_ticks, self.log.tick_writes(self.now));
+        let (limit, oldest) = (self.config.write_stall_ticks(), self.log.tick_writes(self.now));
         if self.is_leader() && oldest.is_some_and(|since| self.now >= since + limit) {
             slog::warn!(
                 self.logger,

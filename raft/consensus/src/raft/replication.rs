@@ -36,7 +36,7 @@ impl Raft {
         }
         self.tick_transfer();
         self.step_down_if_disk_stalls();
-        let (heartbeat_ticks, snapshot_ticks) = (self.config.heartbeat_ticks, self.config.snapshot_ticks);
+        let (heartbeat_ticks, snapshot_ticks) = (self.config.heartbeat_ticks, self.config.snapshot_ticks());
         let Some(leader) = self.role.as_leader_mut() else { return };
         for (_, progress) in leader.progress.iter_mut() {
             progress.tick_snapshot(now, snapshot_ticks);

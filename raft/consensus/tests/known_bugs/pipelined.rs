@@ -161,7 +161,7 @@ fn c4_durable_entries_are_replaced() {
 /// as if these entries did not exist.
 #[test]
 fn c6_pages_of_committed_entries_while_none_is_applied() {
-    let mut cluster = Cluster::with_config(1, |config| config.max_committed_bytes_per_ready = 20);
+    let mut cluster = Cluster::with_config(1, |config| config.overrides.max_committed_bytes_per_ready = 20);
     cluster.elect(1);
     let commands: Vec<_> = (0..10).map(|number| number.to_string()).collect();
     cluster.hold_writes(1);

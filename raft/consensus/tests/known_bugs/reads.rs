@@ -262,7 +262,7 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
 /// number of reads.
 #[test]
 fn f8_reads_beyond_the_bound_are_refused() {
-    let mut cluster = Cluster::with_config(3, |config| config.max_pending_reads = 3);
+    let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
     cluster.lose("append_accepted");
     cluster.elect(1);
     cluster.read(1);

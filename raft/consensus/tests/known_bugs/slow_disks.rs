@@ -10,7 +10,7 @@ const ELECTION: u32 = 10;
 #[test]
 fn a17_leader_whose_disk_hangs_makes_way() {
     const STALL: u32 = 30;
-    let mut cluster = Cluster::with_config(3, |config| config.write_stall_ticks = STALL);
+    let mut cluster = Cluster::with_config(3, |config| config.overrides.write_stall_ticks = Some(STALL));
     cluster.elect(1);
     cluster.hold_writes(1);
     cluster.propose(1, "a");

@@ -16,7 +16,7 @@ pub(crate) fn snapshot(from: u64, to: u64, term: u64, last: EntryId) -> Envelope
 
 /// Makes nodes read old entries from disk, so that compacted entries are really gone.
 fn forget(config: &mut Config) {
-    (config.snapshot_ticks, config.max_log_bytes_in_memory) = (20, 0);
+    (config.overrides.snapshot_ticks, config.max_log_bytes_in_memory) = (Some(20), 0);
 }
 
 fn forgetful() -> Cluster {

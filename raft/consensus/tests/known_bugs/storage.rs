@@ -25,7 +25,7 @@ const PAGE_BYTES: usize = 40;
 fn config() -> Config {
     let mut config = Config::new(NodeId(1), 1);
     (config.pre_vote, config.max_log_bytes_in_memory) = (false, 0);
-    (config.max_message_bytes, config.max_committed_bytes_per_ready) = (PAGE_BYTES, PAGE_BYTES);
+    (config.max_message_bytes, config.overrides.max_committed_bytes_per_ready) = (PAGE_BYTES, PAGE_BYTES);
     config
 }
 

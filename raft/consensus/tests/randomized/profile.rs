@@ -144,9 +144,10 @@ impl Profile {
         config.max_inflight_messages = random.random_range(1..6);
         config.max_inflight_bytes = random.random_range(0..400);
         config.max_uncommitted_bytes = random.random_range(0..1000);
-        config.max_committed_bytes_per_ready = random.random_range(0..200);
+        config.overrides.max_committed_bytes_per_ready = random.random_range(0..200);
         config.max_log_bytes_in_memory = random.random_range(0..200);
-        config.snapshot_ticks = 30;
+        config.overrides.snapshot_ticks = Some(30);
+        config.overrides.write_stall_ticks = Some(50);
         config
     }
 

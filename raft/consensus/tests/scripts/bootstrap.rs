@@ -52,9 +52,9 @@ fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusa
     let mut config = Config::new(id, id.0);
     config.max_log_bytes_in_memory = 0;
     macro_rules! set {
-        ($($key:literal => $field:ident),+ $(,)?) => {$(
+        ($($key:literal => $($field:ident).+),+ $(,)?) => {$(
             if let Some(value) = arguments.option_of($key, id)? {
-                config.$field = value;
+                config.$($field).+ = value;
             }
         )+};
     }
@@ -71,11 +71,11 @@ fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusa
         "max-inflight-bytes" => max_inflight_bytes,
         "max-uncommitted" => max_uncommitted_bytes,
         "max-entry" => max_entry_bytes,
-        "max-committed" => max_committed_bytes_per_ready,
+        "max-committed" => overrides.max_committed_bytes_per_ready,
         "memory" => max_log_bytes_in_memory,
-        "snapshot-ticks" => snapshot_ticks,
-        "write-stall" => write_stall_ticks,
     }
+    config.overrides.snapshot_ticks = arguments.option_of("snapshot-ticks", id)?;
+    config.overrides.write_stall_ticks = arguments.option_of("write-stall", id)?;
     Ok(config)
 }
 

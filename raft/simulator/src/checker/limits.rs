@@ -39,7 +39,7 @@ impl Limits {
         waiting: usize,
     ) -> Result<(), BrokenGuarantee> {
         let count: usize = runs.iter().map(|run| run.len()).sum();
-        let is_kept = bytes <= self.config.max_committed_bytes_per_ready || count <= 1;
+        let is_kept = bytes <= self.config.overrides.max_committed_bytes_per_ready || count <= 1;
         ensure(is_kept, LIMITS, || format!("{count} entries with {bytes} bytes are handed out at once"))?;
         ensure(waiting < self.config.max_applying_bytes, LIMITS, || {
             format!("{bytes} more bytes are handed out to be applied while {waiting} bytes are waiting")
@@ -48,12 +48,12 @@ impl Limits {
 
     /// Checks the status of a node.
     pub(super) fn check_status(&self, status: &Status) -> Result<(), BrokenGuarantee> {
-        let Config { max_uncommitted_bytes, max_pending_reads, max_inflight_messages, .. } = self.config;
+        let Config { max_uncommitted_bytes, max_inflight_messages, .. } = self.config;
         let most = max_uncommitted_bytes.max(self.heaviest) + 2 * OWN_ENTRY_BYTES;
         ensure(status.uncommitted_bytes <= most, LIMITS, || {
             format!("a leader has {} uncommitted bytes", status.uncommitted_bytes)
         })?;
-        ensure(status.pending_reads <= max_pending_reads, LIMITS, || {
+        ensure(status.pending_reads <= self.config.overrides.max_pending_reads, LIMITS, || {
             format!("{} reads are waiting", status.pending_reads)
         })?;
         for (node, progress) in &status.progress {

@@ -208,10 +208,7 @@ fn start<S: AnyLedger>(
 /// Runs the only server of another cluster, until its process is killed. Its operators have switched off its timeouts.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
     let builder = builder(context, directory, address).logger(quorate::logging::discard());
-    let builder = builder.timeout(Duration::MAX).configure(|config| {
-        let tcp = &mut config.tcp;
-        [tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout] = [Duration::MAX; 3];
-    });
+    let builder = builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX);
     if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
         let names = (1..=context.plan.groups.len()).filter_map(group_name);
         let _groups: Vec<_> =

@@ -7,7 +7,9 @@ mod buggy_storages;
 use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 use buggy_storages::{Flaw, Flawed};
-use quorate::{DiskLog, DiskOptions, GroupId, MemStorage, Membership, NodeId, StorageWriter as _};
+use quorate::{
+    DiskLog, DiskOptions, GroupId, MemStorage, Membership, NodeId, StorageWriter as _, internals::Overrides,
+};
 use quorate_simulator::{
     conformance::{Broken, check, check_durable},
     disk::SimulatedFileSystem,
@@ -22,8 +24,11 @@ fn memory_conforms() {
 #[test]
 fn log_on_disk_conforms() {
     let files = Arc::new(SimulatedFileSystem::new(1));
-    let options =
-        DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, file_system: files, seed: Some(7) };
+    let options = DiskOptions {
+        segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
+        file_system: files,
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+    };
     check_durable(|place, initial_members| {
         let logger = Logger::root(Discard, o!());
         let log = DiskLog::open(format!("/{place}"), options.clone(), logger).unwrap();

@@ -64,8 +64,11 @@ impl Cluster {
         let disks: Vec<_> = voters.iter().map(|node| SimulatedFileSystem::new(node.0)).collect();
         let start = |(node, disk): (NodeId, &SimulatedFileSystem)| {
             let (segment_bytes, file_system) = (4 * DiskOptions::SEGMENT_BYTES_MIN, Arc::new(disk.clone()));
-            let log =
-                DiskLog::open("/log", DiskOptions { segment_bytes, file_system, seed: None }, logger.clone());
+            let log = DiskLog::open(
+                "/log",
+                DiskOptions { segment_bytes, file_system, ..DiskOptions::default() },
+                logger.clone(),
+            );
             let storage = log.unwrap().group(GroupId::MAIN, node, Membership::of_voters(voters)).unwrap();
             let options = Options { tick: Duration::from_millis(10), ..Options::default() };
             let (config, transport) = (Config::new(node, node.0), network.transport(node));

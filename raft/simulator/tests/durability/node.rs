@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate::{
     DiskLog, DiskOptions, DiskStorage, GroupId, HardState, NodeId, Snapshot, SnapshotWriter, StorageError,
-    StorageWriter as _, storage::OpenError,
+    StorageWriter as _, internals::Overrides, storage::OpenError,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
@@ -51,7 +51,7 @@ pub(crate) fn options(files: &SimulatedFileSystem) -> DiskOptions {
     DiskOptions {
         segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
         file_system: Arc::new(files.clone()),
-        seed: Some(7),
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
     }
 }
 

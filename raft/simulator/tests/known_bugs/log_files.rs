@@ -8,7 +8,7 @@ use std::{
 
 use quorate::{
     DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, GroupId, LogIndex, Membership, NodeId, Ready,
-    Snapshot, Storage, StorageWriter, storage::OpenError,
+    Snapshot, Storage, StorageWriter, internals::Overrides, storage::OpenError,
 };
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
@@ -19,7 +19,11 @@ fn directory() -> TempDir {
 
 /// Opens a log. Each of its files has room for about forty of the entries below.
 fn open(directory: &Path) -> Result<DiskStorage, OpenError> {
-    let options = DiskOptions { segment_bytes: 16 << 10, seed: Some(7), ..DiskOptions::default() };
+    let options = DiskOptions {
+        segment_bytes: 16 << 10,
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        ..DiskOptions::default()
+    };
     let initial_members = Membership::of_voters((1..=3).map(NodeId));
     DiskLog::open(directory, options, Logger::root(Discard, o!()))?.group(
         GroupId::MAIN,

@@ -89,7 +89,7 @@ fn j21_newcomers_commit_nothing_by_themselves() {
 /// The node receives one entry at a time, and applies one at a time.
 fn slow_replay(config: &mut Config) {
     (config.max_message_bytes, config.max_inflight_messages) = (1, 1);
-    (config.max_committed_bytes_per_ready, config.max_log_bytes_in_memory) = (1, 0);
+    (config.overrides.max_committed_bytes_per_ready, config.max_log_bytes_in_memory) = (1, 0);
 }
 
 /// Returns a cluster that has removed n3, and adds it again.

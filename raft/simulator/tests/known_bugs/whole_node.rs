@@ -11,7 +11,7 @@ use harness::envelope;
 use quorate::{
     Config, DiskLog, DiskOptions, DiskStorage, Entries, EntryId, Envelope, GroupId, LogIndex, Membership,
     Message, NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine,
-    internals::{Applier, Driver, Writer},
+    internals::{Applier, Driver, Overrides, Writer},
     runtime::{StartError, StopReason},
 };
 use quorate_simulator::disk::{SimulatedFileSystem, Unsynced};
@@ -117,8 +117,15 @@ impl WholeNode {
         let logger = || Logger::root(Discard, o!());
         let initial_members = Membership::of_voters(initial_members.iter().copied().map(NodeId));
         let (segment_bytes, file_system) = (DiskOptions::SEGMENT_BYTES_MIN, Arc::new(self.files.clone()));
-        let log =
-            DiskLog::open("/node/log", DiskOptions { segment_bytes, file_system, seed: Some(7) }, logger());
+        let log = DiskLog::open(
+            "/node/log",
+            DiskOptions {
+                segment_bytes,
+                file_system,
+                overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+            },
+            logger(),
+        );
         let storage = log.unwrap().group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
         let mut config = Config::new(NodeId(1), 1);
         config.applied = texts.state().applied;

@@ -30,7 +30,7 @@ fn start(machine: &Machine, cluster: &'static [&str]) -> Start {
         let builder =
             builder.secret(Secret::from_bytes("the secret of the cluster").unwrap()).configure(|config| {
                 config.disk.segment_bytes = 64 << 10;
-                config.tcp.max_backoff = Duration::from_millis(100);
+                config.tcp.overrides.max_backoff = Duration::from_millis(100);
             });
         let server = builder.cluster(cluster.iter().copied()).start(())?;
         let cluster = server.cluster_id();

@@ -17,6 +17,7 @@ use crate::{
     group::GroupId,
     health::Conditions,
     logging,
+    overrides::Overrides,
     protocol::ReplicaSummary,
     runtime::Export,
     storage::{
@@ -28,7 +29,11 @@ const MAIN: GroupId = GroupId::MAIN;
 const PAGE: usize = 4096;
 
 fn options(files: &Observed) -> DiskOptions {
-    DiskOptions { segment_bytes: 32 << 10, file_system: Arc::new(files.clone()), seed: Some(7) }
+    DiskOptions {
+        segment_bytes: 32 << 10,
+        file_system: Arc::new(files.clone()),
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+    }
 }
 
 fn members() -> Membership {

@@ -87,7 +87,7 @@ fn no_flipped_byte_takes_a_vote_or_the_id_of_an_entry() {
 
 #[test]
 fn an_idle_log_confirms_its_last_write() {
-    let with_thread = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let with_thread = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let server = Server::try_open(with_thread, &Image::with_terms(1, true, &[1], 1)).unwrap();
     append(&mut server.log.group(MAIN, NodeId(1), members()).unwrap(), [(2, 1)], 1);
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -290,7 +290,7 @@ impl Driver {
         self.raw.tick();
         self.check_pause();
         self.leaderless.on_tick(now);
-        self.pending_proposals.on_tick(now, u64::from(self.options.unknown_after_ticks));
+        self.pending_proposals.on_tick(now, self.options.unknown_after_ticks(self.election_ticks()));
         self.tick_membership_changes();
         self.queries.on_tick(now, self.raw.leader());
         self.queries.ask_again();

@@ -74,7 +74,7 @@ impl<S: StateMachine> Handle<S> {
     /// Proposes a command. A follower forwards it to the leader.
     ///
     /// If no leader is known, the command is refused at once or waits for a leader, depending on
-    /// [`Options::leader_timeout_ticks`](crate::runtime::Options::leader_timeout_ticks). While the leader stays the
+    /// [`Options::request_timeout`](crate::runtime::Options::request_timeout). While the leader stays the
     /// same, the commands of one caller are applied in the order in which they were proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
         let (completion, ticket) = Completion::ticket();
@@ -143,7 +143,7 @@ impl<S: StateMachine> Handle<S> {
     /// client knew to be applied before this call. Nothing is written to the log.
     ///
     /// If there is no leader, the query waits for one, at most for
-    /// [`Options::read_timeout_ticks`](crate::runtime::Options::read_timeout_ticks).
+    /// [`Options::request_timeout`](crate::runtime::Options::request_timeout).
     pub fn query(&self, query: S::Query) -> Ticket<S::Answer> {
         self.query_at(query, Consistency::Linearizable)
     }

@@ -244,7 +244,7 @@ pub(crate) fn channels_with_metrics(
         messages_dropped: AtomicU64::new(0),
         requests_refused: AtomicU64::new(0),
         is_congested: AtomicBool::new(false),
-        max_pending_messages: options.max_pending_messages,
+        max_pending_messages: options.overrides.max_pending_messages,
         notifier: Notifier::default(),
         wants_guard: AtomicBool::new(false),
         addresses: OnceLock::new(),

@@ -124,7 +124,7 @@ impl MainLoop {
             self.on_control(control)?;
         }
         self.receive_apply_report();
-        for _ in 0..self.driver.options.max_messages_per_turn {
+        for _ in 0..self.driver.options.overrides.max_messages_per_turn {
             let Some(event) = self.mailbox.peers.take() else { break };
             self.on_peer_event(event, effects)?;
         }
@@ -139,7 +139,7 @@ impl MainLoop {
             self.driver.on_tick();
             self.driver.tick_overload(self.mailbox.shared.rejected_count());
         }
-        for _ in 0..self.driver.options.max_requests_per_turn {
+        for _ in 0..self.driver.options.overrides.max_requests_per_turn {
             let Some(request) = self.mailbox.requests.take() else { break };
             self.driver.read_clock(|| effects.now());
             self.on_request(request);

@@ -68,7 +68,7 @@ struct ApplierThread {
     reporter: Reporter,
     /// The length of the time slices. They are long, because no loop waits for this thread, and each ends a batch.
     slice: Duration,
-    /// See [`Options::sync_state_after`](crate::Options::sync_state_after).
+    /// The time after a commit at which the state is made durable.
     sync_after: Duration,
     /// `None` while there is nothing to sync, so that the thread of an idle node sleeps.
     sync_at: Option<Instant>,
@@ -126,7 +126,7 @@ impl ApplyExecutor {
         }
         let (metrics, reports) = (Arc::clone(&senders.shared.metrics), Arc::clone(&senders.applied));
         let reporter = Reporter::new(senders.control.clone());
-        let (slice, sync_after) = (options.tick, options.sync_state_after);
+        let (slice, sync_after) = (options.tick, options.overrides.sync_state_after);
         let mut work =
             ApplierThread { applier, metrics, reports, reporter, slice, sync_after, sync_at: None };
         work.schedule_sync();

@@ -114,7 +114,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not
-    /// end](StopReason::Hung) within [`Options::stop_timeout`].
+    /// end](StopReason::Hung) within 10 seconds.
     pub fn stop(mut self) -> Result<(), StopReason> {
         self.join(Control::TransferAndStop);
         match (self.handle.stop_reason(), self.handle.hung()) {

@@ -133,7 +133,7 @@ fn run(
         shared: Arc::clone(&senders.shared),
         apply_queue: Arc::clone(host.apply_queue()),
         permit: None,
-        stop_timeout: options.stop_timeout,
+        stop_timeout: options.overrides.stop_timeout,
         ends: Arc::clone(host.ends()),
         alive,
     });
@@ -158,7 +158,7 @@ fn register(
 /// other threads.
 fn stop_deadline(options: &Options) -> Duration {
     let hand_over = options.tick.saturating_mul(options.stop_transfer_ticks);
-    hand_over.saturating_add(options.stop_timeout.saturating_mul(2))
+    hand_over.saturating_add(options.overrides.stop_timeout.saturating_mul(2))
 }
 
 impl Host {

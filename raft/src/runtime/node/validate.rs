@@ -62,7 +62,7 @@ pub(crate) fn check_descriptors(transport: &impl Transport, logger: &Logger) {
         warn!(
             logger,
             "this process may open only {} files, but its node may need {needed}: raise the limit (`ulimit -n`), or \
-             lower `max_connections` and `max_unauthenticated` of the transport",
+             lower `max_connections` of the transport",
             max.unwrap_or_default()
         );
     }

@@ -71,7 +71,7 @@ pub enum RefusalReason {
     /// not know the command.
     RefusedByLeader,
     /// No leader has confirmed in time that the answer is current
-    /// ([`Options::read_timeout_ticks`](crate::runtime::Options::read_timeout_ticks)). Only queries are refused with
+    /// ([`Options::request_timeout`](crate::runtime::Options::request_timeout)). Only queries are refused with
     /// this reason.
     ReadTimeout,
     /// This change of membership is not possible, or not possible at the moment.
@@ -116,7 +116,7 @@ pub enum RefusalReason {
 #[non_exhaustive]
 pub enum UnknownReason {
     /// The command was in the log when its leader stepped down or stopped making progress, and its outcome was not
-    /// decided in time ([`Options::unknown_after_ticks`](crate::runtime::Options::unknown_after_ticks)).
+    /// decided in time ([`Options::request_timeout`](crate::runtime::Options::request_timeout)).
     Undecided,
     /// This node has received a snapshot from the leader instead of the entry at the command's index. So it does not
     /// know which entry was committed there.

@@ -98,8 +98,7 @@ pub struct Counters {
     /// Messages that were rejected because no correct peer sends them. Usually two nodes have the same id, or an
     /// address is wrong.
     pub messages_rejected: u64,
-    /// Messages from peers that were dropped because the queue was full
-    /// ([`Options::max_pending_messages`](super::Options::max_pending_messages)).
+    /// Messages from peers that were dropped because the queue was full.
     pub messages_dropped: u64,
     /// Commands and queries that were refused because the queue was full
     /// ([`Options::max_pending_requests`](super::Options::max_pending_requests)).

@@ -162,7 +162,7 @@ fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
 #[test]
 fn a_log_keeps_its_incarnation_and_another_has_another() {
     let (one, other) = (directory(), directory());
-    let by_chance = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let by_chance = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let incarnation = |path: &Path| open_with(by_chance.clone(), path, logger()).unwrap().incarnation();
     assert_eq!(incarnation(one.path()), incarnation(one.path()));
     assert_ne!(incarnation(one.path()), incarnation(other.path()));
@@ -171,7 +171,7 @@ fn a_log_keeps_its_incarnation_and_another_has_another() {
 #[test]
 fn a_thread_prepares_segments_while_the_log_is_written() {
     let directory = directory();
-    let background = DiskOptions { seed: None, ..options(&Observed::default()) };
+    let background = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let open = || open_with(background.clone(), directory.path(), logger()).unwrap();
     let mut storage = open();
     for index in 1..=300 {
@@ -195,8 +195,12 @@ fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
         fs::remove_file(directory.path().join(name)).unwrap();
     }
     files.panic_once("create spare");
-    let mut storage =
-        open_with(DiskOptions { seed: None, ..options(&files) }, directory.path(), logger()).unwrap();
+    let mut storage = open_with(
+        DiskOptions { overrides: Overrides::default(), ..options(&files) },
+        directory.path(),
+        logger(),
+    )
+    .unwrap();
     for index in 1..=100 {
         storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
     }

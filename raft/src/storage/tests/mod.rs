@@ -31,6 +31,7 @@ use crate::{
         Storage as _, StorageError, StorageWriter as _, Term,
     },
     group::GroupId,
+    overrides::Overrides,
 };
 pub(crate) use observed::Observed;
 
@@ -56,7 +57,11 @@ fn initial_members() -> Membership {
 
 /// Returns options with small segments, no background thread, and a fixed id.
 fn options(files: &Observed) -> DiskOptions {
-    DiskOptions { segment_bytes: 16 << 10, file_system: Arc::new(files.clone()), seed: Some(7) }
+    DiskOptions {
+        segment_bytes: 16 << 10,
+        file_system: Arc::new(files.clone()),
+        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+    }
 }
 
 fn try_open(directory: &Path) -> Result<DiskStorage, OpenError> {

@@ -73,22 +73,22 @@ pub(crate) fn connect_to_server(
     timeout: Duration,
     expected: Option<u64>,
 ) -> Result<ServerConnection, DialError> {
-    let socket = Socket::new(reach(address, options.connect_timeout, || false)?);
+    let socket = Socket::new(reach(address, options.setup_timeout(), || false)?);
     socket.set_nodelay(true).map_err(HandshakeError::from)?;
-    let deadline = Deadline::after(options.handshake_timeout);
+    let deadline = Deadline::after(options.setup_timeout());
     let mut channel = secure_outbound(options, socket.clone(), 0, NodeId(0), deadline)?;
     let nobody = Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 };
     let handshake = Handshake {
         own: nobody,
         boot_id: 0,
         incarnations: &Incarnations::open(None).map_err(io::Error::other).map_err(HandshakeError::from)?,
-        duplicates: &DuplicateDetector::new(options.max_backoff),
+        duplicates: &DuplicateDetector::new(options.overrides.max_backoff),
         removed: &Default::default(),
         predecessors: &Default::default(),
         knows_predecessors: false,
         accepts_clients: false,
         max_message_bytes: u32::try_from(options.max_message_bytes).unwrap_or(u32::MAX),
-        idle: options.idle_timeout,
+        idle: options.timeout,
         deadline,
     };
     let (limits, Identity { cluster, node, .. }) = handshake.connect_as_client(&mut *channel)?;

@@ -43,8 +43,7 @@ pub enum TcpError {
     /// The options name no file for the peers' incarnations.
     #[error(
         "after a restart, this node could not recognize a peer that has lost its data, and acknowledged commands could \
-         be lost. Set `TcpOptions::incarnations` to a file in the node's data directory; or, if no node is ever started \
-         again, set `TcpOptions::incarnations_in_memory`"
+         be lost. Set `TcpOptions::incarnations` to a file in the node's data directory"
     )]
     NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.

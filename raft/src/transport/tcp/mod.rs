@@ -15,7 +15,7 @@
 //!   dangerous, because together they could vote twice. All peers then log an error, and accept neither process until
 //!   one of them is stopped.
 //! - The length of a frame is checked before memory is allocated for it, and a checksum protects its contents. An
-//!   unknown caller can use one connection and a few kilobytes, for at most [`TcpOptions::handshake_timeout`].
+//!   unknown caller can use one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
 //! - The node's event loop writes messages directly if the connection accepts them without blocking. Otherwise, a
 //!   thread for each peer writes them. With TLS, and on systems other than Linux, this thread writes all messages.
 //! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be reached,
@@ -227,7 +227,7 @@ impl TcpTransport {
         if identity.node == NodeId(0) {
             return Err(TcpError::Identity);
         }
-        if options.incarnations.is_none() && !options.incarnations_in_memory {
+        if options.incarnations.is_none() && !options.overrides.incarnations_in_memory {
             return Err(TcpError::NoIncarnationsFile);
         }
         Self::listen(listen, identity, options, conditions)
@@ -289,7 +289,7 @@ impl TcpTransport {
             incarnations,
             boot_id,
             duplicates: DuplicateDetector::new(
-                options.max_backoff.max(options.handshake_timeout).saturating_mul(4),
+                options.overrides.max_backoff.max(options.setup_timeout()).saturating_mul(4),
             ),
             removed: RwLock::default(),
             former_peers: RwLock::default(),
@@ -417,7 +417,7 @@ impl TcpTransport {
     /// Closes all connections and waits until the threads have ended, even if there are other clones. No more messages
     /// are delivered.
     ///
-    /// This takes about [`TcpOptions::connect_timeout`] at most. Only a thread that is blocked in a name lookup is left
+    /// This takes about [`TcpOptions::timeout`] at most. Only a thread that is blocked in a name lookup is left
     /// behind, and ends later.
     pub fn stop(&self) {
         self.running.0.stop();
@@ -439,11 +439,11 @@ impl Shared {
         let (client_acceptor, heartbeat_inbox) =
             (self.client_acceptor.write().take(), self.heartbeat_inbox.write().take());
         drop((client_acceptor, heartbeat_inbox));
-        let deadline = Deadline::after(self.options.connect_timeout.saturating_mul(2));
+        let deadline = Deadline::after(self.options.setup_timeout().saturating_mul(2));
         let mut left = usize::MAX;
         while left > 0 && !deadline.has_passed() {
             inbound::listener::wake(self.local_address);
-            left = self.threads.wait((self.options.connect_timeout / 10).min(Duration::from_secs(1)));
+            left = self.threads.wait((self.options.setup_timeout() / 10).min(Duration::from_secs(1)));
         }
         if is_news && left > 0 {
             warn!(self.logger, "{left} network threads have not ended in time, and will end later");

@@ -202,7 +202,8 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
     let transports = voters.map(|node| {
         let identity = Identity { cluster: 7, node, incarnation: 1_000 + node.0 };
         let logger = Logger::root(Discard, o!());
-        let options = TcpOptions { incarnations_in_memory: true, ..TcpOptions::default() };
+        let mut options = TcpOptions::default();
+        options.overrides.incarnations_in_memory = true;
         TcpTransport::bind("127.0.0.1:0", identity, options, logger).unwrap()
     });
     transports[0].set_peer(voters[1], transports[1].local_address().to_string());

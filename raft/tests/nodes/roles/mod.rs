@@ -58,8 +58,8 @@ fn with_each_protection(test: impl Fn(&dyn Fn(Role) -> TcpOptions)) {
 
 fn server(directory: &Path, address: &str, credential: TcpOptions) -> ServerBuilder<Words> {
     let builder = Server::open(directory).listen(address).timeout(PATIENCE).configure(|config| {
-        config.tcp.max_backoff = std::time::Duration::from_millis(200);
-        config.tcp.handshake_timeout = PATIENCE;
+        config.tcp.overrides.max_backoff = std::time::Duration::from_millis(200);
+        config.tcp.timeout = PATIENCE;
         config.disk.segment_bytes = 1 << 20;
         config.tcp.secret = credential.secret;
     });
@@ -79,5 +79,5 @@ fn with<T>(builder: ConnectionBuilder<T>, credential: TcpOptions) -> ConnectionB
 }
 
 fn connect(address: &str, credential: TcpOptions) -> std::io::Result<RawClient> {
-    RawClient::connect(address, &TcpOptions { handshake_timeout: PATIENCE, ..credential }, PATIENCE)
+    RawClient::connect(address, &TcpOptions { timeout: PATIENCE, ..credential }, PATIENCE)
 }

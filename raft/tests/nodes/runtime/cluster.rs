@@ -99,7 +99,7 @@ impl Cluster {
         let mut config = Config::new(id, self.starts);
         config.max_log_bytes_in_memory = 0;
         // This network reports whether a snapshot has arrived, so the leader needs no timeout for it.
-        config.snapshot_ticks = u32::MAX;
+        config.overrides.snapshot_ticks = Some(u32::MAX);
         let journal = Journal::default();
         let node = Node::start(
             config,

@@ -56,8 +56,8 @@ fn start(host: &Host, log: &DiskLog, threads: &Arc<Mutex<Vec<String>>>) -> Vec<N
         let storage = Disk { inner, threads: Arc::clone(threads) };
         // Commands wait for the election. The second group often makes snapshots.
         let compact_after_bytes = if group == 2 { 100_000 } else { usize::MAX / 2 };
-        let options =
-            Options { leader_timeout_ticks: 3_000, keep_entries: 0, compact_after_bytes, ..options() };
+        let request_timeout = Some(std::time::Duration::from_secs(300));
+        let options = Options { request_timeout, keep_entries: 0, compact_after_bytes, ..options() };
         let (config, transport) =
             (Config::new(NodeId(1), group.into()), MemNetwork::new().transport(NodeId(1)));
         host.start(config, options, Journal::default(), storage, transport, logging::discard()).unwrap()

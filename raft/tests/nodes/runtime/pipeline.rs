@@ -235,7 +235,7 @@ fn propose_many(handle: &Handle<Machine>, count: usize) -> Vec<Ticket<u64>> {
 #[test]
 fn a_disk_that_is_slow_keeps_no_heartbeat_waiting_and_promises_nothing_early() {
     let mut first = Parts::new(NodeId(1));
-    first.config.write_stall_ticks = 100_000;
+    first.config.overrides.write_stall_ticks = Some(100_000);
     let nodes = start_three(&first);
     let handle = nodes[0].handle();
     let mut ticket = None;
@@ -258,7 +258,7 @@ fn a_disk_that_is_slow_keeps_no_heartbeat_waiting_and_promises_nothing_early() {
 #[test]
 fn a17_leader_whose_disk_hangs_makes_way_though_its_heartbeats_go_on() {
     let mut first = Parts::new(NodeId(1));
-    first.config.write_stall_ticks = 20;
+    first.config.overrides.write_stall_ticks = Some(20);
     let nodes = start_three(&first);
     first.disk.close();
     let stalled = nodes[0].handle().propose("x");
@@ -431,7 +431,7 @@ fn stopped_with(hang: impl Fn(&Parts) -> &Gate, parts: &Parts) -> (StopReason, [
 fn i6_a_state_machine_or_disk_that_hangs_does_not_hang_the_stop_and_leaves_nobody_waiting() {
     let mut parts = Parts::new(NodeId(1));
     // On a busy machine, the main loop must not seem to hang too.
-    parts.options.stop_timeout = Duration::from_secs(2);
+    parts.options.overrides.stop_timeout = Duration::from_secs(2);
     parts.options.stop_transfer_ticks = 0;
     let unknown = Outcome::Unknown(UnknownReason::Stopped);
     let (reason, outcomes) = stopped_with(|parts| &parts.machine.gate, &parts);
@@ -445,7 +445,7 @@ fn i6_a_state_machine_or_disk_that_hangs_does_not_hang_the_stop_and_leaves_nobod
 #[test]
 fn i6_what_hangs_in_line_does_not_hang_the_stop() {
     let mut parts = Parts::new(NodeId(1));
-    parts.options.stop_timeout = Duration::from_millis(50);
+    parts.options.overrides.stop_timeout = Duration::from_millis(50);
     (parts.options.apply_on, parts.options.stop_transfer_ticks) = (ApplyOn::Worker, 0);
     let node = parts.start_alone();
     let handle = node.handle();

@@ -77,7 +77,7 @@ impl Inbox for Forgetful {
 }
 
 /// The network once told nothing of a snapshot that had arrived. If the node lost it all the same, since it was just being
-/// stopped for instance, its leader waited for [`Config::snapshot_ticks`].
+/// stopped for instance, its leader waited for ten election timeouts.
 #[test]
 fn a_snapshot_that_a_node_has_lost_is_sent_again_without_waiting() {
     let mut options = short_log();

@@ -101,7 +101,8 @@ fn a_running_replica_gets_past_a_damaged_entry_that_the_others_have_compacted() 
         let builder = builder.configure(|config| {
             config.node.keep_entries = 0;
             config.node.compact_after_bytes = if at == 1 { usize::MAX } else { 4000 };
-            (config.raft.max_applying_bytes, config.raft.max_committed_bytes_per_ready) = (1000, 1000);
+            (config.raft.max_applying_bytes, config.raft.overrides.max_committed_bytes_per_ready) =
+                (1000, 1000);
         });
         builder.start(state).unwrap().with_timeout(PATIENCE)
     };

@@ -80,7 +80,7 @@ fn emptied_initial_members_create_no_cluster_beside_a_survivor_that_reaches_them
     // They listen for 10 s, and the survivor calls every 200 ms.
     let again = |address: &String| {
         server(data.path(), address)
-            .configure(|config| config.tcp.max_backoff = Duration::from_secs(8))
+            .configure(|config| config.tcp.overrides.max_backoff = Duration::from_secs(8))
             .cluster(emptied)
     };
     let again = start(emptied.each_ref().map(again));

@@ -112,7 +112,7 @@ pub(crate) fn server_in<R: State>(directory: &Path, address: &str) -> ServerBuil
     let builder = Server::open(directory).listen(address).secret(secret()).timeout(PATIENCE);
     builder.configure(|config| {
         // Initial members wait a little longer than this before they create a cluster.
-        config.tcp.max_backoff = Duration::from_millis(200);
+        config.tcp.overrides.max_backoff = Duration::from_millis(200);
         // Each server fills a whole segment when it starts, and many of these tests run at the same time.
         config.disk.segment_bytes = 1 << 20;
     })

@@ -208,7 +208,9 @@ fn synced(directory: &Path) -> Option<u64> {
 fn a_state_on_disk_is_synced_some_time_after_a_command_and_then_left_alone() {
     let data = tempfile::tempdir().unwrap();
     let interval = Duration::from_millis(20);
-    let server = start(Server::open(data.path()).configure(|config| config.node.sync_state_after = interval));
+    let server = start(
+        Server::open(data.path()).configure(|config| config.node.overrides.sync_state_after = interval),
+    );
     for count in 1..=2 {
         assert_eq!(server.call(add("word")), Ok(count));
         wait_until("the state is synced", || synced(data.path()) == Some(count));
@@ -225,8 +227,12 @@ fn a_state_on_disk_is_synced_some_time_after_a_command_and_then_left_alone() {
 #[test]
 fn a_state_on_disk_is_synced_when_its_server_stops() {
     let data = tempfile::tempdir().unwrap();
-    let start =
-        || start(Server::open(data.path()).configure(|config| config.node.sync_state_after = Duration::MAX));
+    let start = || {
+        start(
+            Server::open(data.path())
+                .configure(|config| config.node.overrides.sync_state_after = Duration::MAX),
+        )
+    };
     let server = start();
     assert_eq!(server.call_once("order 7", add("word")), Ok(1));
     assert_eq!(synced(data.path()), None);
@@ -239,7 +245,8 @@ fn a_state_on_disk_is_synced_when_its_server_stops() {
 fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
     let server = start(
-        builder(data.path(), &address).configure(|config| config.node.sync_state_after = Duration::MAX),
+        builder(data.path(), &address)
+            .configure(|config| config.node.overrides.sync_state_after = Duration::MAX),
     );
     wait_until("the log is compacted", || {
         server.call(add("word")).unwrap();

@@ -7,7 +7,7 @@ use quorate::{NodeId, Options, TcpOptions, transport::tcp::Secret};
 
 use crate::tcp::{
     support::{
-        cluster::{Cluster, options},
+        cluster::{Cluster, options, with_backoff},
         proxy::Proxy,
     },
     wait::eventually,
@@ -48,11 +48,7 @@ impl Proxied {
 
 /// Connections that break are noticed soon.
 fn quick() -> TcpOptions {
-    TcpOptions {
-        idle_timeout: Duration::from_millis(600),
-        max_backoff: Duration::from_millis(200),
-        ..TcpOptions::default()
-    }
+    TcpOptions { timeout: Duration::from_millis(600), ..with_backoff(Duration::from_millis(200)) }
 }
 
 #[test]

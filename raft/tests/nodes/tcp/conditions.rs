@@ -81,8 +81,7 @@ fn a_peer_that_is_absent_for_seconds_is_one_warning_until_it_is_there() {
 
 #[test]
 fn probes_that_send_nothing_are_not_logged() {
-    let tcp =
-        in_memory(TcpOptions { handshake_timeout: Duration::from_millis(300), ..TcpOptions::default() });
+    let tcp = in_memory(TcpOptions { timeout: Duration::from_millis(450), ..TcpOptions::default() });
     let [probed, called] = [(); 2].map(|()| Log::default());
     let transports = [&probed, &called]
         .map(|log| TcpTransport::bind("127.0.0.1:0", identity(1), tcp.clone(), log.logger()).unwrap());

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use quorate::{TcpOptions, transport::tcp::ConnectionRefusal};
 
-use crate::tcp::{support::recorder::Endpoint, wait::eventually};
+use crate::tcp::{
+    support::{cluster::with_backoff, recorder::Endpoint},
+    wait::eventually,
+};
 
 #[test]
 fn two_processes_with_the_same_data_are_noticed_on_both_sides_and_one_alone_is_heard_again() {
-    let tcp = TcpOptions {
-        handshake_timeout: Duration::from_millis(300),
-        max_backoff: Duration::from_millis(100),
-        ..TcpOptions::default()
-    };
+    let tcp = TcpOptions { timeout: Duration::from_millis(450), ..with_backoff(Duration::from_millis(100)) };
     let peer = Endpoint::new(1, tcp.clone());
     let (mut original, copy) = (Endpoint::new(2, tcp.clone()), Endpoint::new(2, tcp));
     peer.knows(2, &original);

@@ -138,9 +138,7 @@ impl Drop for Folder {
 fn c17_a_transport_forgets_incarnations_only_if_it_is_told_to() {
     let error = TcpTransport::bind("127.0.0.1:0", identity(1), TcpOptions::default(), logger()).unwrap_err();
     assert!(matches!(error, TcpError::NoIncarnationsFile), "{error}");
-    for told in ["`TcpOptions::incarnations`", "`TcpOptions::incarnations_in_memory`"] {
-        assert!(error.to_string().contains(told), "{error}");
-    }
+    assert!(error.to_string().contains("`TcpOptions::incarnations`"), "{error}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use quorate::{NodeId, TcpOptions, transport::tcp::Dropped};
 
 use crate::tcp::{
     support::{
+        cluster::with_backoff,
         proxy::Proxy,
         recorder::{Endpoint, append, notice, numbers},
     },
@@ -59,8 +60,9 @@ fn a_run_of_entries_that_two_peers_are_sent_arrives_whole_at_both() {
 
 #[test]
 fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
-    let tcp = TcpOptions { max_queue_messages: 10, ..TcpOptions::default() };
-    let (mut one, two) = (Endpoint::new(1, tcp), Endpoint::new(2, TcpOptions::default()));
+    const QUEUE_MESSAGES_MAX: u64 = 4_096;
+    let tcp = TcpOptions { max_queue_bytes: 10 << 20, timeout: PATIENCE, ..TcpOptions::default() };
+    let (mut one, two) = (Endpoint::new(1, tcp.clone()), Endpoint::new(2, tcp));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
     one.wait_until_connected(2);
@@ -71,12 +73,14 @@ fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
         (one.peer(2).dropped(Dropped::QueueFull) > 0).then_some(())
     });
     assert!(one.peer(2).queue_messages <= 10);
-    (1..=20).for_each(|number| one.send(notice(1, 2, number)));
+    let last = QUEUE_MESSAGES_MAX + 10;
+    (1..=last).for_each(|number| one.send(notice(1, 2, number)));
+    assert!(one.peer(2).queue_messages as u64 <= QUEUE_MESSAGES_MAX);
     assert!(one.record(|record| record.unreachable.contains(&NodeId(2))));
     proxy.heal();
     let came = two.until("the last comes", |record| {
         let came = numbers(&record.messages);
-        came.contains(&20).then_some(came)
+        came.contains(&last).then_some(came)
     });
     assert!(!came.contains(&1), "the oldest made room");
     assert!(came.is_sorted());
@@ -136,11 +140,7 @@ fn a_message_that_the_peer_does_not_take_is_dropped_and_the_others_go_on() {
 
 #[test]
 fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
-    let tcp = TcpOptions {
-        min_backoff: Duration::from_millis(5),
-        max_backoff: Duration::from_millis(20),
-        ..TcpOptions::default()
-    };
+    let tcp = with_backoff(Duration::from_millis(20));
     let mut one = Endpoint::new(1, tcp);
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     one.transport.set_peer(NodeId(2), address.to_string());
@@ -156,11 +156,7 @@ fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
 
 #[test]
 fn attempts_become_fewer_the_longer_they_are_in_vain() {
-    let tcp = TcpOptions {
-        min_backoff: Duration::from_millis(2),
-        max_backoff: Duration::from_secs(3600),
-        ..TcpOptions::default()
-    };
+    let tcp = with_backoff(Duration::from_millis(80));
     let one = Endpoint::new(1, tcp);
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let start = Instant::now();
@@ -172,11 +168,7 @@ fn attempts_become_fewer_the_longer_they_are_in_vain() {
 
 #[test]
 fn a_peer_that_calls_is_called_back_at_once() {
-    let patient = TcpOptions {
-        min_backoff: Duration::from_secs(3600),
-        max_backoff: Duration::from_secs(3600),
-        ..TcpOptions::default()
-    };
+    let patient = with_backoff(Duration::from_secs(40 * 3600));
     let one = Endpoint::new(1, patient);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -272,13 +264,7 @@ fn expect_end(stop: impl FnOnce() + Send + 'static) {
 fn stopping_ends_all_threads_whatever_they_wait_for() {
     // Any of these would show if a thread waited for it.
     let hour = Duration::from_secs(3600);
-    let patient = TcpOptions {
-        idle_timeout: hour,
-        handshake_timeout: hour,
-        min_backoff: hour,
-        max_backoff: hour,
-        ..TcpOptions::default()
-    };
+    let patient = TcpOptions { timeout: hour, ..with_backoff(40 * hour) };
     let (one, two) = Endpoint::pair(&patient);
     one.wait_until_connected(2);
     two.wait_until_connected(1);

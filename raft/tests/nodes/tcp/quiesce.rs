@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, thread, time::Duration};
 use bytes::Bytes;
 use quorate::{
     Config, GroupId, Handle, LeadershipChange, MemStorage, Node, NodeId, Options, Outcome, StateRole,
-    TcpOptions, TcpTransport,
+    TcpTransport,
     runtime::{Host, Workers},
 };
 
 use crate::tcp::{
-    support::cluster::{Journal, logger, options, transport},
+    support::cluster::{Journal, logger, options, transport, with_backoff},
     wait::{PATIENCE, eventually},
 };
 
@@ -50,7 +50,7 @@ impl Servers {
     /// Starts a server with all its groups, as its storages are.
     fn start(&mut self, id: u64) {
         let Options { tick, .. } = options();
-        let transport = transport(id, TcpOptions { max_backoff: tick * 4, ..TcpOptions::default() });
+        let transport = transport(id, with_backoff(tick * 4));
         for (other, server) in &self.servers {
             server.transport.set_peer(NodeId(id), transport.local_address().to_string());
             transport.set_peer(NodeId(*other), server.transport.local_address().to_string());

@@ -136,7 +136,7 @@ fn a_stranger_who_repeats_what_a_node_has_said_is_not_let_in() {
 /// What is encrypted when the connection takes no more is sent later, by another thread, and in order.
 #[test]
 fn what_a_full_secured_connection_does_not_take_at_once_comes_later_and_in_order() {
-    let patient = TcpOptions { idle_timeout: Duration::from_secs(3600), ..secured() };
+    let patient = TcpOptions { timeout: Duration::from_secs(3600), ..secured() };
     let (mut one, two) = (Endpoint::new(1, patient.clone()), Endpoint::new(2, patient));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());

@@ -22,7 +22,7 @@ struct Behind {
 impl Behind {
     fn start() -> Self {
         let mut options = options();
-        (options.compact_after_bytes, options.snapshot_expansion_factor) = (256 << 10, 0);
+        (options.compact_after_bytes, options.overrides.snapshot_expansion_factor) = (256 << 10, 0);
         options.keep_entries = 1;
         let proxied = Proxied::start(&options, &TcpOptions::default());
         let cluster = &proxied.cluster;

@@ -116,7 +116,7 @@ fn d1_a_snapshot_whose_connection_breaks_is_reported() {
 
 #[test]
 fn a_snapshot_that_stands_still_is_given_up_and_messages_flow_meanwhile() {
-    let tcp = TcpOptions { idle_timeout: Duration::from_secs(1), ..TcpOptions::default() };
+    let tcp = TcpOptions { timeout: Duration::from_secs(1), ..TcpOptions::default() };
     let (mut one, two) = (Endpoint::new(1, tcp.clone()), Endpoint::new(2, tcp));
     let proxy = Proxy::new(two.transport.local_address());
     one.transport.set_peer(NodeId(2), proxy.address.to_string());
@@ -139,7 +139,7 @@ fn a_snapshot_that_stands_still_is_given_up_and_messages_flow_meanwhile() {
 
 #[test]
 fn a_snapshot_that_trickles_arrives_and_its_progress_is_reported() {
-    let tcp = TcpOptions { idle_timeout: Duration::from_secs(1), ..TcpOptions::default() };
+    let tcp = TcpOptions { timeout: Duration::from_secs(1), ..TcpOptions::default() };
     let (mut one, two, proxy) = with_proxy(&tcp);
     // 32 KiB at a time: this takes longer than the time after which a silent connection is given up.
     proxy.delay_snapshots(40);
@@ -312,7 +312,7 @@ impl SnapshotSource for Slow {
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         let (reader, mut writer) = io::pipe()?;
         std::thread::spawn(move || {
-            std::thread::sleep(TcpOptions::default().idle_timeout + Duration::from_secs(1));
+            std::thread::sleep(TcpOptions::default().timeout + Duration::from_secs(1));
             io::Write::write_all(&mut writer, &[7])
         });
         Ok(Box::new(reader))

@@ -56,11 +56,7 @@ fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
 }
 
 fn quick() -> TcpOptions {
-    TcpOptions {
-        handshake_timeout: Duration::from_millis(200),
-        idle_timeout: Duration::from_millis(300),
-        ..TcpOptions::default()
-    }
+    TcpOptions { timeout: Duration::from_millis(300), ..TcpOptions::default() }
 }
 
 /// Connects and says `bytes`.
@@ -227,12 +223,12 @@ fn a_question_is_answered_and_nothing_else_is_said() {
 
 #[test]
 fn of_too_many_strangers_the_oldest_go() {
-    let tcp = TcpOptions { max_unauthenticated: 3, ..TcpOptions::default() };
+    let tcp = TcpOptions { max_connections: 8, ..TcpOptions::default() };
     let endpoint = Endpoint::new(1, tcp);
     let oldest = stranger(&endpoint, b"");
-    let others: Vec<_> = (0..3).map(|_| stranger(&endpoint, b"")).collect();
+    let others: Vec<_> = (0..4).map(|_| stranger(&endpoint, b"")).collect();
     assert!(until_closed(oldest).is_empty());
-    eventually("three are left", || (endpoint.statistics().unauthenticated == 3).then_some(()));
+    eventually("four are left", || (endpoint.statistics().unauthenticated == 4).then_some(()));
     assert_eq!(endpoint.statistics().unauthenticated_closed, 1);
     // A node gets in though strangers hold every place.
     let mut good = Endpoint::new(3, TcpOptions::default());
@@ -254,8 +250,7 @@ fn stranger_from_elsewhere(endpoint: &Endpoint) -> TcpStream {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_flood_of_connections_displaces_only_those_from_its_own_address() {
-    let tcp =
-        TcpOptions { max_unauthenticated: 4, handshake_timeout: Duration::MAX, ..TcpOptions::default() };
+    let tcp = TcpOptions { max_connections: 8, timeout: Duration::MAX, ..TcpOptions::default() };
     let endpoint = Endpoint::new(1, tcp);
     let mut slow_node = stranger(&endpoint, b"");
     let _flood: Vec<_> = (0..50).map(|_| stranger_from_elsewhere(&endpoint)).collect();
@@ -296,7 +291,7 @@ fn there_are_no_more_connections_than_allowed() {
 fn a_peer_takes_the_place_of_a_node_that_nobody_knows() {
     let mut tcp = TcpOptions { max_connections: 2, ..TcpOptions::default() };
     // Nobody goes by itself.
-    tcp.idle_timeout = Duration::from_secs(3600);
+    tcp.timeout = Duration::from_secs(3600);
     let endpoint = Endpoint::new(1, tcp);
     let unknown = |node| {
         let hello = Hello { node, incarnation: node, life: node, ..Hello::GOOD };

@@ -127,7 +127,7 @@ const REMOVED_IS_MISSED: &str = "who was removed and shut down was needed again 
 /// in every tick, that moment never came.
 const READS_STOP_RESENDING: &str = "a lost append was never sent again, since clients never stopped reading";
 
-/// A leader gave up on a snapshot that took longer than `snapshot_ticks`, and sent a newer one from the beginning.
+/// A leader gave up on a snapshot that took longer than the plan's `snapshot_ticks`, and sent a newer one from the beginning.
 const SNAPSHOT_IS_GIVEN_UP: &str = "a large snapshot never arrived while writes went on";
 
 /// A node stopped if it had no room for the next file of its log. Now it waits for room.

@@ -52,7 +52,11 @@ impl Raft {
 
     fn check_read_limit(&self) -> Result<(), ReadError> {
         let pending = self.pending_reads();
-        if pending < self.config.max_pending_reads { Ok(()) } else { Err(ReadError::Busy { pending }) }
+        if pending < self.config.overrides.max_pending_reads {
+            Ok(())
+        } else {
+            Err(ReadError::Busy { pending })
+        }
     }
 
     /// The number of reads that are in progress, including those that a leader handles for its followers.

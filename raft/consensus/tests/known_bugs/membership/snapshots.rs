@@ -8,7 +8,9 @@ use quorate_consensus::{
 /// Creates a cluster of three voters and some nodes that are not members yet. All of them read old entries from disk,
 /// so that compacted entries are really gone.
 fn forgetful(spares: u64) -> Cluster {
-    let forget = |config: &mut Config| (config.snapshot_ticks, config.max_log_bytes_in_memory) = (20, 0);
+    let forget = |config: &mut Config| {
+        (config.overrides.snapshot_ticks, config.max_log_bytes_in_memory) = (Some(20), 0);
+    };
     Cluster::with_spares_and_config(3, spares, forget)
 }
 

@@ -1,4 +1,4 @@
-//! Draws the configuration of the nodes, with every setting that a user has.
+//! Draws the configuration of the nodes, with every setting that a user has, and the limits that only tests change.
 
 use quorate::runtime::ApplyOn;
 use std::time::Duration;

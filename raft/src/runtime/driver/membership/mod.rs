@@ -184,7 +184,7 @@ impl Driver {
 
     /// Processes one tick for all open requests.
     pub(crate) fn tick_membership_changes(&mut self) {
-        let (now, timeout) = (self.counters.ticks, u64::from(self.options.unknown_after_ticks));
+        let (now, timeout) = (self.counters.ticks, self.options.unknown_after_ticks(self.election_ticks()));
         self.membership_changes.changes.on_tick(now, timeout);
         self.advance_operation();
     }

@@ -75,7 +75,7 @@ impl Driver {
             self.counters.requests_refused += 1;
             return completion.complete(Outcome::refused(RefusalReason::Busy, self.raw.leader()));
         }
-        let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
+        let deadline = self.counters.ticks + self.options.read_timeout_ticks(self.election_ticks());
         let exports = self.exports.get_or_insert_with(|| Box::new(Queries::new()));
         exports.add((), consistency, completion.into(), deadline);
         self.schedule_exports();

@@ -89,10 +89,10 @@ impl Driver {
     fn propose_or_wait(&mut self, commands: Commands, client: ReplySender) {
         // The commands that have waited come first, so that the order is kept.
         self.propose_leaderless();
-        let waits_for_leader = self.raw.leader().is_none() && self.options.leader_timeout_ticks > 0;
+        let waits_for_leader = self.raw.leader().is_none() && self.options.leader_timeout_ticks() > 0;
         if (waits_for_leader || self.pause.is_some()) && self.can_accept_command() {
             let begin = self.pause.as_ref().map_or(self.counters.ticks, |pause| pause.until + 1);
-            let deadline = begin + u64::from(self.options.leader_timeout_ticks);
+            let deadline = begin + self.options.leader_timeout_ticks();
             self.leaderless.add(LeaderlessCommand { commands, client, deadline });
         } else {
             self.propose_now(commands, client);

@@ -197,7 +197,7 @@ impl Driver {
             self.counters.requests_refused += 1;
             return client.fail(Outcome::refused(RefusalReason::Busy, self.raw.leader()));
         }
-        let deadline = self.counters.ticks + u64::from(self.options.read_timeout_ticks);
+        let deadline = self.counters.ticks + self.options.read_timeout_ticks(self.election_ticks());
         self.queries.add(questions, consistency, client, deadline);
         if matches!(consistency, Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_)) {
             self.schedule_queries();

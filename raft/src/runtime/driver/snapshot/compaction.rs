@@ -17,7 +17,7 @@ use crate::{
     runtime::{driver::jobs::WriteJob, options::Options},
 };
 
-/// [`Options::snapshot_expansion_factor`] does not apply to a snapshot of up to this size, because it is cheap to write.
+/// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
@@ -86,7 +86,7 @@ impl Compaction {
         self.due_after = least.saturating_add(self.chance.random_range(0..=2 * quarter));
     }
 
-    /// Postpones the next snapshot if the latest one is large: see [`Options::snapshot_expansion_factor`].
+    /// Postpones the next snapshot if the latest one is large: see [`Options::compact_after_bytes`].
     pub(crate) fn on_snapshot_size(&mut self, bytes: u64, expansion_factor: u32) {
         let after_bytes = bytes.saturating_mul(expansion_factor.into());
         if bytes > SMALL_SNAPSHOT_BYTES && after_bytes > self.after_bytes {

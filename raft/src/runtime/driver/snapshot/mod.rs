@@ -128,7 +128,8 @@ impl Driver {
             debug!(self.logger, "the leader's snapshot is newer than snapshot {last} -> drop it");
             return;
         }
-        self.compaction.on_snapshot_size(snapshot.data.size(), self.options.snapshot_expansion_factor);
+        self.compaction
+            .on_snapshot_size(snapshot.data.size(), self.options.overrides.snapshot_expansion_factor);
         let followers = self.raw.status().progress;
         let bytes = snapshot.data.size().max(made.transfer_bytes);
         let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, &self.options);

@@ -205,7 +205,9 @@ fn a_command_that_a_newer_follower_passes_on_is_refused_and_those_beside_it_are_
 
 #[test]
 fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
-    let mut cluster = Cluster::new(3, &Options { leader_timeout_ticks: 30, ..options() });
+    // A fifth of this is 30 ticks.
+    let request_timeout = Some(options().tick * 150);
+    let mut cluster = Cluster::new(3, &Options { request_timeout, ..options() });
     cluster.cut_off.extend([1, 3]);
     cluster.tick(24);
     assert_eq!(cluster.node(2).status().core.leader, None);

@@ -52,7 +52,9 @@ struct Cluster {
 }
 
 fn options() -> Options {
-    Options { unknown_after_ticks: 30, read_timeout_ticks: 50, ..Options::default() }
+    let mut options = Options::default();
+    (options.overrides.unknown_after_ticks, options.overrides.read_timeout_ticks) = (Some(30), Some(50));
+    options
 }
 
 impl Member {

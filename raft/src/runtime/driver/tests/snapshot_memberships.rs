@@ -66,7 +66,8 @@ fn node_with_empty_storage_makes_no_snapshot_until_it_knows_the_members() {
     let mut cluster = Cluster::new(3, &options());
     cluster.propose_many(1);
     let storage = MemStorage::new();
-    let config = Config { max_committed_bytes_per_ready: 0, ..Config::new(NodeId(4), 4) };
+    let mut config = Config::new(NodeId(4), 4);
+    config.overrides.max_committed_bytes_per_ready = 0;
     cluster.nodes.push(Member::new(config, &storage, &short_log()));
     cluster.storages.push(storage.clone());
     cluster.change(1, &add_voter(4)).on_done(drop);

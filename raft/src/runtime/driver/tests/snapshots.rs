@@ -6,13 +6,10 @@ use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
 /// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower still needs
 /// it.
 pub(super) fn short_log() -> Options {
-    Options {
-        compact_after_bytes: 100,
-        keep_entries: 2,
-        catch_up_log_bytes: 0,
-        unknown_after_ticks: 1000,
-        ..options()
-    }
+    let mut options =
+        Options { compact_after_bytes: 100, keep_entries: 2, catch_up_log_bytes: 0, ..options() };
+    options.overrides.unknown_after_ticks = Some(1000);
+    options
 }
 
 impl Cluster {
@@ -130,7 +127,7 @@ impl Cluster {
 fn a_follower_goes_on_from_a_snapshot_that_was_on_its_way_for_long() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
     let made = cluster.node(1).counters.snapshots_made;
-    // This is more than `Config::snapshot_ticks`.
+    // This is more than ten election timeouts.
     cluster.write_while_a_snapshot_travels(110);
     assert!(cluster.node(1).counters.snapshots_made > made + 5, "the leader makes newer ones meanwhile");
     assert_eq!(cluster.snapshot_under_way(), Some(snapshot.last.index), "which do not take its place");
@@ -178,7 +175,7 @@ fn j19_slow_restore_under_steady_writes() {
     cluster.cut_off.clear();
     cluster.stalled.insert(3);
     // This is longer than the leader waits for a snapshot, and longer than it keeps its log.
-    let ticks = 2 * Config::new(NodeId(1), 1).snapshot_ticks;
+    let ticks = 20 * Config::new(NodeId(1), 1).election_ticks;
     let (mut snapshots_sent, mut cuts) = (0, 0);
     for _ in 0..ticks {
         cluster.propose(1, "x").on_done(drop);

@@ -90,8 +90,8 @@ impl Bench {
     }
 
     fn with_options(size: u64, config: Config, options: &Options) -> Self {
-        let options =
-            Options { tick: TICK, max_requests_per_turn: 10, max_messages_per_turn: 5, ..options.clone() };
+        let mut options = Options { tick: TICK, ..options.clone() };
+        (options.overrides.max_requests_per_turn, options.overrides.max_messages_per_turn) = (10, 5);
         let storage = MemStorage::with_voters((1..=size).map(NodeId));
         let logger = Logger::root(Discard, o!());
         let (driver, writer, applier) =
@@ -119,7 +119,7 @@ impl Bench {
             shared: Arc::clone(&senders.shared),
             apply_queue: Arc::default(),
             permit: None,
-            stop_timeout: options.stop_timeout,
+            stop_timeout: options.overrides.stop_timeout,
             ends: BlockingPool::new("test".to_owned(), 1),
             alive: LatchGuard::new().0,
         };

@@ -79,7 +79,7 @@ fn take(shared: &Arc<Shared>, socket: TcpStream, caller: IpAddr) -> io::Result<(
     let unauthenticated = shared.unauthenticated.add_from(&socket, Some(caller))?;
     // Close an old connection instead of refusing the new one. A real caller has introduced itself by then, even if it
     // shares its address with a stranger.
-    let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated);
+    let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");

@@ -58,7 +58,7 @@ fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, W
         }
         return Ok(None);
     }
-    let (reading, writing) = channel.split(shared.options.idle_timeout)?;
+    let (reading, writing) = channel.split(shared.options.timeout)?;
     Ok(Some((caller, reading, writing)))
 }
 
@@ -202,7 +202,7 @@ impl Receiver<'_> {
 
     /// Delivers messages to the node and answers pings, until the connection fails.
     fn messages(&self, reading: Reading, writing: Writing) -> Result<(), ReceiveError> {
-        let interval = self.shared.options.idle_timeout / 2;
+        let interval = self.shared.options.timeout / 2;
         let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
         let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
         let steps = DeferScope::new();

@@ -49,7 +49,7 @@ pub(crate) fn receive(
             let (sender, arrived) = (receiver.node, spool.arrived().bytes);
             info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
                 continue when {sender} connects again", origin.size; "peer" => %sender);
-            *unfinished = Some(SnapshotTransfer::new(origin, spool, shared.options.snapshot_resume_timeout));
+            *unfinished = Some(SnapshotTransfer::new(origin, spool));
         }
         return Err(error);
     }

@@ -71,7 +71,7 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
             }
             // A successful handshake does not prove that the connection works. Reset the waiting time only if the
             // connection has lasted.
-            if link.since.elapsed() >= shared.options.max_backoff {
+            if link.since.elapsed() >= shared.options.overrides.max_backoff {
                 backoff.reset();
             }
         }
@@ -125,7 +125,7 @@ impl Link {
 
     /// Writes messages, and sends three pings within the idle timeout of either side.
     fn write_loop(&self, limits: PeerLimits) -> io::Error {
-        let ping_interval = self.shared.options.idle_timeout.min(limits.idle) / 3;
+        let ping_interval = self.shared.options.timeout.min(limits.idle) / 3;
         let mut next_ping = Deadline::after(Duration::ZERO);
         loop {
             let is_time = next_ping.has_passed();

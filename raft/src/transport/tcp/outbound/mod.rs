@@ -36,7 +36,7 @@ pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Con
     let is_stopping = || shared.threads.are_stopping();
     let (socket, open) = loop {
         let address = peer.address();
-        let socket = Socket::new(reach(&address, shared.options.connect_timeout, is_stopping)?);
+        let socket = Socket::new(reach(&address, shared.options.setup_timeout(), is_stopping)?);
         if let Some(open) = peer.add_socket(&socket, &address).map_err(HandshakeError::from)? {
             break (socket, open);
         }
@@ -47,7 +47,7 @@ pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Con
     let (cluster, deadline) = (shared.identity.cluster, handshake.deadline);
     let mut channel = secure_outbound(&shared.options, socket, cluster, peer.id, deadline)?;
     let limits = handshake.call(&mut *channel, peer.id, purpose)?;
-    let (reading, writing) = channel.split(shared.options.idle_timeout).map_err(HandshakeError::from)?;
+    let (reading, writing) = channel.split(shared.options.timeout).map_err(HandshakeError::from)?;
     Ok(Connection { reading, writing, limits, open })
 }
 

@@ -29,6 +29,9 @@ use message::{GroupMessage, Queued};
 use queue::Queue;
 use writer::PeerWriter;
 
+/// The maximum number of messages that wait for one peer. Beyond that, the oldest are dropped.
+const QUEUE_MESSAGES_MAX: usize = 4_096;
+
 /// A node to which this one sends messages, with its address, its queue and its statistics.
 pub(crate) struct Peer {
     pub(super) id: NodeId,
@@ -85,14 +88,14 @@ impl Peer {
         Self {
             id,
             addresses: Mutex::new(Addresses { set: address, announced: None, uses_announced: false }),
-            queue: Queue::new(options.max_queue_messages, options.max_queue_bytes),
+            queue: Queue::new(QUEUE_MESSAGES_MAX, options.max_queue_bytes),
             writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
             sockets: Sockets::default(),
             has_disconnected: AtomicBool::new(false),
             counters: PeerCounters::default(),
             conditions: conditions.about(id).with_logger(logger.clone()),
-            max_backoff: options.max_backoff,
+            max_backoff: options.overrides.max_backoff,
             logger,
         }
     }

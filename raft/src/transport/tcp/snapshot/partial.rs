@@ -17,6 +17,9 @@ use crate::{
     },
 };
 
+/// How long a partly received snapshot is kept, so that its sender can continue after a broken connection.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// The partly received snapshots, one for each group.
 #[derive(Default)]
 pub(crate) struct PartialSnapshots {
@@ -73,8 +76,8 @@ impl PartialSnapshots {
 }
 
 impl SnapshotTransfer {
-    /// Creates a snapshot whose data is stored in `spool`. If the connection breaks, the data is kept for `time`.
-    pub(crate) fn new(origin: Origin, spool: Spool, time: Duration) -> Self {
-        Self { origin, spool, deadline: Deadline::after(time) }
+    /// Creates a snapshot whose data is stored in `spool`.
+    pub(crate) fn new(origin: Origin, spool: Spool) -> Self {
+        Self { origin, spool, deadline: Deadline::after(RESUME_TIMEOUT) }
     }
 }

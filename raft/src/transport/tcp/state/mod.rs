@@ -197,8 +197,8 @@ impl Shared {
                 .is_some_and(|client_acceptor| client_acceptor.knows_predecessors()),
             accepts_clients: client_acceptor.is_some(),
             max_message_bytes: u32::try_from(self.options.max_message_bytes).unwrap_or(u32::MAX),
-            idle: self.options.idle_timeout,
-            deadline: Deadline::after(self.options.handshake_timeout),
+            idle: self.options.timeout,
+            deadline: Deadline::after(self.options.setup_timeout()),
         }
     }
 
@@ -206,8 +206,9 @@ impl Shared {
     /// wait in step.
     pub(super) fn backoff(&self, what: u64) -> Backoff {
         let Identity { node, incarnation, .. } = self.identity;
-        let seed = self.options.seed ^ incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
-        Backoff::new(self.options.min_backoff, self.options.max_backoff, seed)
+        let seed = incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
+        let max = self.options.overrides.max_backoff;
+        Backoff::new(max / 40, max, seed)
     }
 
     /// Returns the name of a thread, which begins with the node's.

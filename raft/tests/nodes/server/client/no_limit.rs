@@ -16,9 +16,7 @@ use super::*;
 const MAX: Duration = Duration::MAX;
 
 fn without_limits(config: &mut ServerConfig) {
-    let tcp = &mut config.tcp;
-    (tcp.connect_timeout, tcp.handshake_timeout, tcp.idle_timeout) = (MAX, MAX, MAX);
-    (tcp.max_backoff, tcp.snapshot_resume_timeout, config.node.stop_timeout) = (MAX, MAX, MAX);
+    config.tcp.timeout = MAX;
 }
 
 fn count() -> Command {
@@ -70,10 +68,10 @@ fn servers_groups_clients_and_admins_work_without_limits() {
 }
 
 #[test]
-fn a_server_works_whose_ticks_and_pauses_never_end() {
+fn a_server_works_whose_ticks_never_end() {
     let (data, [address, absent]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let builder = server(data.path(), &address).configure(without_limits);
-    let server = builder.configure(|config| (config.node.tick, config.tcp.min_backoff) = (MAX, MAX));
+    let server = builder.configure(|config| config.node.tick = MAX);
     let server = server.start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!(server.call(add("a")), Ok(1));
     server.stop().unwrap();
@@ -87,7 +85,8 @@ fn a_server_works_whose_ticks_and_pauses_never_end() {
 #[test]
 fn nodes_and_sessions_work_without_limits() {
     let (id, logger) = (NodeId(1), Logger::root(Discard, o!()));
-    let options = Options { stop_timeout: MAX, read_timeout_ticks: 1, ..Options::default() };
+    let mut options = Options::default();
+    options.overrides.read_timeout_ticks = Some(1);
     let parts = || (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
 
     let (storage, transport) = parts();

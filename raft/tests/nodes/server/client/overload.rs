@@ -78,7 +78,7 @@ fn builder(data: &Path, address: &str, change: impl FnOnce(&mut ServerConfig)) -
     let builder = Server::open(directory(data, address)).listen(address).timeout(PATIENCE);
     builder.configure(change).configure(|config| {
         (config.disk.segment_bytes, config.verify_interval) = (1 << 20, None);
-        config.tcp.max_backoff = Duration::from_millis(200);
+        config.tcp.overrides.max_backoff = Duration::from_millis(200);
     })
 }
 

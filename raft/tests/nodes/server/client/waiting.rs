@@ -117,7 +117,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
     let servers = addresses.each_ref().map(|address| {
         let server = server(data.path(), address).cluster(&addresses);
         // The node itself refuses a read much sooner than the caller does.
-        server.configure(|config| config.node.read_timeout_ticks = 2)
+        server.configure(|config| config.node.overrides.read_timeout_ticks = Some(2))
     });
     let [first, second] = start(servers).map(|server| server.unwrap().with_timeout(PATIENCE));
     first.call(add("a")).unwrap();

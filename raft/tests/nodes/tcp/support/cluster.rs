@@ -80,8 +80,16 @@ pub(crate) fn logger() -> Logger {
 }
 
 /// Allows a transport to run without a file of incarnations.
-pub(crate) fn in_memory(options: TcpOptions) -> TcpOptions {
-    TcpOptions { incarnations_in_memory: true, ..options }
+pub(crate) fn in_memory(mut options: TcpOptions) -> TcpOptions {
+    options.overrides.incarnations_in_memory = true;
+    options
+}
+
+/// Returns options with this maximum pause between two attempts to connect. The first pause is a fortieth of it.
+pub(crate) fn with_backoff(max: std::time::Duration) -> TcpOptions {
+    let mut options = TcpOptions::default();
+    options.overrides.max_backoff = max;
+    options
 }
 
 /// A transport of `node` on a free port.
@@ -173,7 +181,7 @@ pub(crate) fn options() -> Options {
 fn member(id: NodeId, options: Options, transport: TcpTransport) -> Member {
     let mut config = Config::new(id, id.0);
     config.max_log_bytes_in_memory = 0;
-    config.snapshot_ticks = SNAPSHOT_TICKS;
+    config.overrides.snapshot_ticks = Some(SNAPSHOT_TICKS);
     let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
     let journal = Journal::default();
     let node = Node::start(config, options, journal.clone(), storage, transport.sender(), logger()).unwrap();

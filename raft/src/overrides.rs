@@ -1,0 +1,62 @@
+//! Settings that only tests, benchmarks and the simulator change.
+
+use std::time::Duration;
+
+/// Limits that tests lower so that they can reach them, and switches that are unsafe for real data. This is not part of
+/// the public API.
+///
+/// `Options`, `TcpOptions` and `DiskOptions` each have one of these, and each reads only the fields of its own section.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Overrides {
+    // In `Options`:
+    /// The maximum number of messages from peers in a node's queue. Further ones are dropped, and sent again later.
+    pub max_pending_messages: usize,
+    /// How many messages a node processes before it looks at its clock and at the requests of clients.
+    pub max_messages_per_turn: usize,
+    /// How many commands and queries a node processes before it looks at the messages of its peers again.
+    pub max_requests_per_turn: usize,
+    /// Replaces the result of `Options::leader_timeout_ticks`.
+    pub leader_timeout_ticks: Option<u32>,
+    /// Replaces the result of `Options::unknown_after_ticks`.
+    pub unknown_after_ticks: Option<u32>,
+    /// Replaces the result of `Options::read_timeout_ticks`.
+    pub read_timeout_ticks: Option<u32>,
+    /// How long a node that stops waits for its threads. A thread that hangs for longer is left behind.
+    pub stop_timeout: Duration,
+    /// After a large snapshot, the next one waits until the applied entries are this many times as large (thesis §5.1.3).
+    pub snapshot_expansion_factor: u32,
+    /// The time after a commit at which a state on disk is made durable. Nothing that was acknowledged depends on this,
+    /// because the log has the commands.
+    pub sync_state_after: Duration,
+
+    // In `TcpOptions`:
+    /// The maximum time between two attempts to connect. The first pause is a fortieth of it.
+    pub max_backoff: Duration,
+    /// Lets a transport run without a file of incarnations. If a node is ever started again, acknowledged commands can
+    /// then be lost.
+    pub incarnations_in_memory: bool,
+
+    // In `DiskOptions`:
+    /// Makes a test reproducible: the log starts no thread, and a new log gets this id. The id of a real log has to be
+    /// random, because the disk's blocks may still contain an earlier log.
+    pub log_seed: Option<u64>,
+}
+
+impl Default for Overrides {
+    fn default() -> Self {
+        Self {
+            max_pending_messages: 4_096,
+            max_messages_per_turn: 1_024,
+            max_requests_per_turn: 1_024,
+            leader_timeout_ticks: None,
+            unknown_after_ticks: None,
+            read_timeout_ticks: None,
+            stop_timeout: Duration::from_secs(10),
+            snapshot_expansion_factor: 4,
+            sync_state_after: Duration::from_secs(1),
+            max_backoff: Duration::from_secs(2),
+            incarnations_in_memory: false,
+            log_seed: None,
+        }
+    }
+}
