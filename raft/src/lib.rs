@@ -107,6 +107,7 @@ mod error;
 mod group;
 mod health;
 mod metadata;
+mod overrides;
 mod protocol;
 mod repair;
 mod replica;
