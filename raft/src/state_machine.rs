@@ -145,7 +145,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns how much of their budget the [sessions](crate::sessions) use, if there are any. The node calls this
-    /// after each batch of commands, for its status and its warnings.
+    /// after each batch of commands, for its status.
     fn session_usage(&self) -> Option<SessionUsage> {
         None
     }
@@ -325,7 +325,7 @@ impl Timestamp {
     }
 }
 
-/// How much of [the budget](crate::sessions#the-budget) the sessions and keys of a group use.
+/// How much of [the budget](crate::sessions#the-budget) the sessions of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SessionUsage {
@@ -335,32 +335,8 @@ pub struct SessionUsage {
     pub sessions: u64,
     /// The bytes that they use, with their responses.
     pub session_bytes: u64,
-    /// The number of keys of [`call_once`](crate::sessions::Session::call_once) whose lifetime has not ended.
-    pub keys: u64,
-    /// The bytes that they use, with their responses.
-    pub key_bytes: u64,
     /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
     pub evictions: u64,
-}
-
-impl SessionUsage {
-    /// Returns the part of the budget that is for keys, in bytes. The rest is for sessions.
-    #[must_use]
-    pub const fn key_budget(self) -> u64 {
-        self.budget - self.budget / 8
-    }
-
-    /// Returns how much of their part the keys use, in percent.
-    #[must_use]
-    pub fn keys_used_percent(self) -> u64 {
-        self.key_bytes.saturating_mul(100) / self.key_budget().max(1)
-    }
-
-    /// Returns whether the keys use at least three quarters of their part, so that an operator should raise the budget.
-    #[must_use]
-    pub fn is_high(self) -> bool {
-        self.keys_used_percent() >= 75
-    }
 }
 
 /// The error for a command that this version of the state machine does not know: see [`StateMachine::check`].

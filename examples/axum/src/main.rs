@@ -1,12 +1,19 @@
 //! A replicated queue of jobs with an HTTP interface. Arguments: where HTTP is served, the address of this server, and
 //! the addresses of all servers.
 
-use std::{collections::VecDeque, env, error::Error, future::IntoFuture, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    env,
+    error::Error,
+    future::IntoFuture,
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::{
     Json, Router,
     extract::State,
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -14,8 +21,22 @@ use quorate::{Replicated, Server, typed::CallError};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, task::spawn_blocking, time::timeout};
 
+/// How long the key of a request is remembered. A request that is repeated later counts as a new one.
+const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+/// The header `Idempotency-Key` of a request. An HTTP client chooses a new one for each request, and sends the same one
+/// when it repeats the request.
+type Key = Vec<u8>;
+
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Queue(VecDeque<String>);
+struct Queue {
+    jobs: VecDeque<String>,
+    now: Duration,
+    /// The first reply for each key.
+    replies: BTreeMap<Key, Option<String>>,
+    /// When each key is forgotten, the earliest first.
+    expiries: VecDeque<(Duration, Key)>,
+}
 
 #[derive(Serialize, Deserialize)]
 enum Command {
@@ -24,16 +45,34 @@ enum Command {
 }
 
 impl Replicated for Queue {
-    type Command = Command;
+    type Command = (Option<Key>, Command);
     type Reply = Option<String>;
 
-    fn apply(&mut self, command: Command) -> Option<String> {
-        match command {
+    fn apply(&mut self, (key, command): Self::Command) -> Option<String> {
+        if let Some(first) = key.as_ref().and_then(|key| self.replies.get(key)) {
+            return first.clone();
+        }
+        let reply = match command {
             Command::Add(job) => {
-                self.0.push_back(job);
+                self.jobs.push_back(job);
                 None
             }
-            Command::Take => self.0.pop_front(),
+            Command::Take => self.jobs.pop_front(),
+        };
+        if let Some(key) = key {
+            self.replies.insert(key.clone(), reply.clone());
+            self.expiries.push_back((self.now + KEY_LIFETIME, key));
+        }
+        reply
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.now += passed;
+        while let Some((expiry, key)) = self.expiries.front()
+            && *expiry < self.now
+        {
+            self.replies.remove(key);
+            self.expiries.pop_front();
         }
     }
 }
@@ -41,16 +80,24 @@ impl Replicated for Queue {
 type Shared = State<Arc<Server<Queue>>>;
 
 async fn list(State(server): Shared) -> Result<Json<VecDeque<String>>, Unavailable> {
-    Ok(Json(in_time(server.read_async(|queue| queue.0.clone())).await?))
+    Ok(Json(in_time(server.read_async(|queue| queue.jobs.clone())).await?))
 }
 
-async fn add(State(server): Shared, Json(job): Json<String>) -> Result<StatusCode, Unavailable> {
-    in_time(server.call_async(Command::Add(job))).await?;
+async fn add(
+    State(server): Shared,
+    headers: HeaderMap,
+    Json(job): Json<String>,
+) -> Result<StatusCode, Unavailable> {
+    in_time(server.call_async((key(&headers), Command::Add(job)))).await?;
     Ok(StatusCode::CREATED)
 }
 
-async fn take(State(server): Shared) -> Result<Json<Option<String>>, Unavailable> {
-    Ok(Json(in_time(server.call_async(Command::Take)).await?))
+async fn take(State(server): Shared, headers: HeaderMap) -> Result<Json<Option<String>>, Unavailable> {
+    Ok(Json(in_time(server.call_async((key(&headers), Command::Take))).await?))
+}
+
+fn key(headers: &HeaderMap) -> Option<Key> {
+    headers.get("idempotency-key").map(|key| key.as_bytes().to_vec())
 }
 
 /// Waits for an answer of the cluster, for up to ten seconds.

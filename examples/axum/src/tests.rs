@@ -2,14 +2,22 @@
 
 use axum::{
     body::{Body, to_bytes},
-    http::{Method, Request},
+    http::{Method, Request, request::Builder},
 };
 use tower::ServiceExt as _;
 
 use super::*;
 
 async fn ask(routes: &Router, method: Method, path: &str, body: &'static str) -> (StatusCode, String) {
-    let request = Request::builder().method(method).uri(path).header("content-type", "application/json");
+    send(routes, Request::builder().method(method).uri(path), body).await
+}
+
+async fn post_with_key(routes: &Router, key: &str, path: &str, body: &'static str) -> (StatusCode, String) {
+    send(routes, Request::post(path).header("Idempotency-Key", key), body).await
+}
+
+async fn send(routes: &Router, request: Builder, body: &'static str) -> (StatusCode, String) {
+    let request = request.header("content-type", "application/json");
     let response = routes.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap();
     let status = response.status();
     let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
@@ -31,4 +39,32 @@ async fn jobs_are_added_listed_and_taken_over_http() {
 
     server.stop().unwrap();
     assert_eq!(ask(&routes, Method::GET, "/jobs", "").await.0, StatusCode::SERVICE_UNAVAILABLE);
+}
+
+#[tokio::test]
+async fn a_repeated_request_gets_the_first_answer_also_after_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let server = Arc::new(Server::open(data.path()).start(Queue::default()).unwrap());
+        let routes = routes(Arc::clone(&server));
+        for (key, job) in [("1", "\"paint\""), ("1", "\"paint\""), ("2", "\"mow\"")] {
+            assert_eq!(post_with_key(&routes, key, "/jobs", job).await.0, StatusCode::CREATED);
+        }
+        for _ in 0..2 {
+            assert_eq!(post_with_key(&routes, "3", "/jobs/take", "").await.1, "\"paint\"");
+        }
+        assert_eq!(ask(&routes, Method::GET, "/jobs", "").await.1, "[\"mow\"]");
+        server.stop().unwrap();
+    }
+}
+
+#[test]
+fn a_key_is_forgotten_after_its_lifetime() {
+    let (mut queue, add) = (Queue::default(), || (Some(b"1".to_vec()), Command::Add("paint".to_owned())));
+    queue.apply(add());
+    queue.advance_time(KEY_LIFETIME);
+    queue.apply(add());
+    assert_eq!(queue.jobs.len(), 1);
+    queue.advance_time(Duration::from_millis(1));
+    assert!(queue.replies.is_empty() && queue.expiries.is_empty());
 }

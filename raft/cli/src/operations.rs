@@ -132,7 +132,7 @@ pub(crate) fn set_session_budget(
 ) -> Result<(), Failure> {
     admin.set_session_budget(group, size)?;
     let subject = group.map_or_else(|| "the cluster".to_owned(), |group| format!("the group {group}"));
-    output.line(format_args!("{subject} uses up to {} for sessions and keys", bytes(size)))
+    output.line(format_args!("{subject} uses up to {} for sessions", bytes(size)))
 }
 
 /// Describes what the leader is doing with a new server.

@@ -154,9 +154,9 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Set how much memory the sessions of clients, the keys of `call_once` and their replies may use
+    /// Set how much memory the sessions of clients and their replies may use
     SessionBudget {
-        /// The budget, such as 512MiB (the default) or 2GiB. A million keys need about 512MiB
+        /// The budget, such as 512MiB (the default) or 2GiB
         #[arg(value_parser = size)]
         size: u64,
         /// Set the budget of this group instead

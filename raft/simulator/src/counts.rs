@@ -140,7 +140,6 @@ counts! {
     OldServersReturned = "servers that came back with the data of an earlier cluster",
     ProgramsInstalled = "servers started with a program for another version of the state",
     OperationsRepeated = "operations repeated on another server",
-    CommandsWithKeys = "commands with keys of their callers' own",
     ConnectionsBroken = "connections of clients broken",
     Migrations = "clusters whose servers were all replaced while clients were idle",
     SlowQueries = "faults: queries that blocked a state machine or a thread for reads",

@@ -2,8 +2,6 @@
 
 use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-
 use super::{
     connection::ConnectionPool,
     connection::Target,
@@ -12,7 +10,7 @@ use super::{
     pending::Pending,
     read::Reader,
     route::GroupRoute,
-    write::{self, Command},
+    write,
 };
 use crate::{
     env,
@@ -37,7 +35,6 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// | you want to | blocking | returns a [`Pending`] |
 /// |---|---|---|
 /// | change the state | [`call`](Self::call) | [`call_async`](Self::call_async) |
-/// | change it once, even if your program crashes | [`call_once`](Self::call_once) | [`call_once_async`](Self::call_once_async) |
 /// | read it with a command | [`query`](Self::query) | [`query_async`](Self::query_async) |
 /// | wait until the reply to that command changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
 /// | read it with a closure | [`read`](Self::read) | [`read_async`](Self::read_async) |
@@ -162,13 +159,6 @@ impl<S: State> Group<S> {
         Self { reads_from_followers: true, ..self.clone() }
     }
 
-    /// Returns a handle for which the group remembers the keys of [`call_once`](Self::call_once) for `lifetime`. Default:
-    /// one day. See [`Session::with_key_lifetime`].
-    #[must_use]
-    pub fn with_key_lifetime(&self, lifetime: Duration) -> Self {
-        Self { session: self.session.clone().with_key_lifetime(lifetime), ..self.clone() }
-    }
-
     /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect exactly
     /// once, even if it has to be sent several times because the leader changes (thesis §6.3).
     ///
@@ -182,44 +172,12 @@ impl<S: State> Group<S> {
     /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones wait in this
     /// process. You can collect the replies in any order, late, or never.
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
-        self.write(command.borrow(), |command| Command::Numbered(self.session.propose(command)))
-    }
-
-    /// Like [`call`](Self::call), but the command takes effect only once for each `key` that you choose, such as the
-    /// number of an order. This is also true if this program is restarted, or if another program calls with the same
-    /// key. Each group has its own keys.
-    ///
-    /// **The group remembers keys for one day**, unless you [set another time](Self::with_key_lifetime). After that, a
-    /// call with the same key is a new one, and takes effect again. See [`Session::call_once`].
-    ///
-    /// # Errors
-    /// The same as [`call`](Self::call). It is safe to call again with the same key.
-    pub fn call_once(
-        &self,
-        key: impl AsRef<[u8]>,
-        command: impl Borrow<S::Command>,
-    ) -> Result<S::Reply, CallError> {
-        self.call_once_async(key, command).wait(self.timeout)
-    }
-
-    /// Like [`call_once`](Self::call_once), but does not wait. The command is not sent again after half of the key's
-    /// lifetime.
-    pub fn call_once_async(
-        &self,
-        key: impl AsRef<[u8]>,
-        command: impl Borrow<S::Command>,
-    ) -> Pending<S::Reply> {
-        let key = Bytes::copy_from_slice(key.as_ref());
-        self.write(command.borrow(), |command| Command::Keyed(self.session.propose_once(key, command)))
-    }
-
-    fn write(&self, command: &S::Command, send: impl FnOnce(Bytes) -> Command) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match typed::encode_to_vec::<S::Command>(command) {
-            Ok(command) => write::pending(&self.route, send(command.into()), decode),
+        match typed::encode_to_vec::<S::Command>(command.borrow()) {
+            Ok(command) => write::pending(&self.route, self.session.propose(command), decode),
             Err(error) => Pending::failed(error),
         }
     }
@@ -348,7 +306,7 @@ impl<S: State> Group<S> {
         })
     }
 
-    /// Sets how many bytes the group may use for the sessions of all clients, the keys of [`call_once`](Self::call_once),
+    /// Sets how many bytes the group may use for the sessions of all clients,
     /// and their replies. Default: 512 MiB. See [the guide](crate::guide::limits#the-session-budget).
     ///
     /// # Errors
@@ -378,8 +336,7 @@ impl<S: State> Group<S> {
             Reply::System(SystemReply::Epoch(epoch)) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
-        write::pending(&self.route, Command::Numbered(self.session.propose(command)), decode)
-            .wait(self.timeout)
+        write::pending(&self.route, self.session.propose(command), decode).wait(self.timeout)
     }
 
     /// Transfers the group's leadership to the replica on another server. `server` is the address of that server or its

@@ -21,7 +21,6 @@ use crate::typed::CallError;
 /// | request | while you do not wait | if you drop this |
 /// |---|---|---|
 /// | [`call_async`](super::Group::call_async) | It is repeated if necessary, and its reply is stored here | It takes effect once or not at all |
-/// | [`call_once_async`](super::Group::call_once_async) | It is not repeated | It takes effect once or not at all |
 /// | a read | It is not repeated | Its result is discarded |
 /// | an operation | It continues | It continues |
 #[must_use = "only this tells the result"]

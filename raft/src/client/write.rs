@@ -17,30 +17,23 @@ use crate::{
     protocol::Reply,
     replica::ErasedMachine,
     runtime::{Refusal, RefusalReason, UnknownReason},
-    sessions::{KeyedCall, SessionError, SessionTicket},
+    sessions::{SessionError, SessionTicket},
     typed::CallError,
 };
 
-/// A command that its session repeats until there is a reply.
-#[expect(clippy::large_enum_variant, reason = "a `Pending` keeps it in a box already")]
-pub(super) enum Command {
-    Numbered(SessionTicket<ErasedMachine>),
-    Keyed(KeyedCall<Reply>),
-}
-
-/// A command, and the function that converts its reply.
+/// A command that its session repeats until there is a reply, and the function that converts its reply.
 struct Write<T> {
     route: Arc<GroupRoute>,
-    command: Command,
+    ticket: SessionTicket<ErasedMachine>,
     decode: fn(Reply) -> Result<T, CallError>,
 }
 
 pub(super) fn pending<T: 'static>(
     route: &Arc<GroupRoute>,
-    command: Command,
+    ticket: SessionTicket<ErasedMachine>,
     decode: fn(Reply) -> Result<T, CallError>,
 ) -> Pending<T> {
-    Pending::new(Write { route: Arc::clone(route), command, decode })
+    Pending::new(Write { route: Arc::clone(route), ticket, decode })
 }
 
 impl<T> Write<T> {
@@ -59,19 +52,12 @@ impl<T> Write<T> {
 
 impl<T> Progress<T, CallError> for Write<T> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
-        let end = match &mut self.command {
-            Command::Numbered(ticket) => ticket.wait(timeout),
-            Command::Keyed(call) => call.wait(timeout),
-        };
+        let end = self.ticket.wait(timeout);
         self.finish(end)
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
-        let end = match &mut self.command {
-            Command::Numbered(ticket) => Pin::new(ticket).poll(context),
-            Command::Keyed(call) => call.poll(context),
-        };
-        end.map(|end| self.finish(end))
+        Pin::new(&mut self.ticket).poll(context).map(|end| self.finish(end))
     }
 }
 
@@ -90,7 +76,6 @@ pub(super) fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
         SessionError::InDoubt | SessionError::RefusedInDoubt(_) => {
             CallError::Unknown(UnknownReason::Undecided)
         }
-        SessionError::TooManyKeys | SessionError::KeyTooLong => CallError::Key(error),
         SessionError::ResponseDiscarded => CallError::ReplyDiscarded,
         SessionError::Answered => CallError::AlreadyReturned,
         SessionError::NotUnderstood => CallError::TypeMismatch,

@@ -7,7 +7,6 @@ use super::Cluster;
 use crate::{
     consensus::StateRole,
     metrics::{MetricSource, Page},
-    state_machine::SessionUsage,
 };
 
 /// The metrics of a server, unless it has stopped.
@@ -17,9 +16,7 @@ impl MetricSource for ClusterMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let Some(cluster) = self.0.upgrade() else { return };
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
-        let mut keys_used = 0;
         for (_, status) in cluster.named_statuses() {
-            keys_used = keys_used.max(status.session_usage.map_or(0, SessionUsage::keys_used_percent));
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,
@@ -32,8 +29,6 @@ impl MetricSource for ClusterMetrics {
         page.gauges("quorate_group_replicas", help, "state", states);
         let help = "Log entries that the replicas of groups on this server have applied";
         page.counter("quorate_group_entries_applied", help, applied);
-        let help = "The largest share of its budget for keys of `call_once` that a group on this server uses";
-        page.gauge("quorate_group_keys_used_percent", help, keys_used);
         let failures = &cluster.context.failures;
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
         page.gauge("quorate_groups_failed", help, failures.halted().len() as u64);

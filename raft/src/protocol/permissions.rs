@@ -73,9 +73,7 @@ fn of_group_request(request: &GroupRequest) -> Option<Role> {
 
 fn of_session_command(command: &Bytes) -> Option<Role> {
     Some(match SessionCommand::decode(command).ok()? {
-        SessionCommand::Plain(command)
-        | SessionCommand::Apply { command, .. }
-        | SessionCommand::Once { command, .. } => of_payload(&command)?,
+        SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
         // A client cannot use the session of another, because the id contains 64 random bits that it cannot guess.
         SessionCommand::Open { .. } | SessionCommand::KeepAlive(_) | SessionCommand::Close(_) => Client,
         SessionCommand::SetBudget(_) => Admin,

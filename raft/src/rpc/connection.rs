@@ -58,7 +58,7 @@ pub(super) struct Connection {
     codec: Box<dyn Codec>,
     /// The role that the client has proved.
     pub(super) role: Role,
-    /// The client that is charged for the sessions and keys of this connection: see [`SessionCommand::bind_client`].
+    /// The client that is charged for the sessions of this connection: see [`SessionCommand::bind_client`].
     client: Option<u64>,
     /// Whether there may be something to read.
     is_readable: bool,

@@ -203,8 +203,6 @@ fn group_responses() -> Vec<Response> {
         SessionResponse::Refused(SessionRefusal::Expired),
         SessionResponse::Refused(SessionRefusal::Acknowledged),
         SessionResponse::Refused(SessionRefusal::WindowFull),
-        SessionResponse::Refused(SessionRefusal::TooManyKeys),
-        SessionResponse::Refused(SessionRefusal::KeyTooLong),
         SessionResponse::Refused(SessionRefusal::NotUnderstood),
         SessionResponse::Refused(SessionRefusal::ResponseDiscarded),
     ];

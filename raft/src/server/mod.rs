@@ -136,12 +136,6 @@ impl<R: State> Server<R> {
         Self { main: self.main.with_timeout(timeout), ..self }
     }
 
-    /// Like [`Group::with_key_lifetime`], but returns the server itself, which stops when it is dropped.
-    #[must_use]
-    pub fn with_key_lifetime(self, lifetime: Duration) -> Self {
-        Self { main: self.main.with_key_lifetime(lifetime), ..self }
-    }
-
     /// Returns an iterator that tells when this server becomes the leader, and when it steps down. Use it for work that
     /// only one server may do at a time. See [`LeadershipChanges`] and the example `workers`.
     ///

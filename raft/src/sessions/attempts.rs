@@ -67,8 +67,6 @@ pub(crate) struct Attempts<R, C> {
     /// The reason why the last attempt was refused, if the reason is temporary.
     refusal: Option<Refusal>,
     backoff: Backoff,
-    /// Whether further attempts may be made.
-    may_retry: bool,
 }
 
 impl<R, C: Repeatable<R>> Attempts<R, C> {
@@ -85,7 +83,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             is_in_doubt: false,
             refusal: None,
             backoff,
-            may_retry: true,
         }
     }
 
@@ -95,11 +92,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
 
     pub(crate) fn command_mut(&mut self) -> &mut C {
         &mut self.command
-    }
-
-    /// Lets the attempt that is in progress be the last one.
-    pub(crate) fn make_no_more(&mut self) {
-        self.may_retry = false;
     }
 
     /// Ends the attempts. Returns the command, and the attempt that is in progress.
@@ -118,9 +110,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         let remaining = || timeout.saturating_sub(clock.now());
         self.pause = None;
         loop {
-            if self.ticket.is_none() && !self.may_retry {
-                return Err(self.timeout_error());
-            }
             let begin = clock.now();
             let ticket = self.ticket.take().unwrap_or_else(|| self.command.propose());
             match ticket.wait(remaining()) {
@@ -162,9 +151,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
         context: &mut Context<'_>,
     ) -> Poll<Result<SessionResponse<R>, SessionError>> {
         loop {
-            if self.ticket.is_none() && !self.may_retry {
-                return Poll::Ready(Err(self.timeout_error()));
-            }
             if self.pause.is_some()
                 && self.poll_leader(context).is_pending()
                 && let Some(pause) = &mut self.pause
@@ -253,8 +239,6 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
                 None
             }
             SessionRefusal::Acknowledged => Some(SessionError::Answered),
-            SessionRefusal::TooManyKeys => Some(SessionError::TooManyKeys),
-            SessionRefusal::KeyTooLong => Some(SessionError::KeyTooLong),
             SessionRefusal::ResponseDiscarded => Some(SessionError::ResponseDiscarded),
             SessionRefusal::NotUnderstood => Some(SessionError::NotUnderstood),
         }

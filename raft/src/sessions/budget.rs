@@ -1,4 +1,4 @@
-//! The budget in bytes for sessions, keys and their responses, and who has to give way when it is exhausted.
+//! The budget in bytes for sessions and their responses, and who has to give way when it is exhausted.
 //!
 //! The table stores two kinds of data, which are charged differently:
 //!
@@ -18,7 +18,7 @@ use super::{
     table::Decision,
 };
 
-// Changing one of the next four numbers changes the results of commands that are already in logs.
+// Changing one of the next three numbers changes the results of commands that are already in logs.
 
 /// The budget of a new group.
 pub(super) const BUDGET_DEFAULT: u64 = 512 << 20;
@@ -26,9 +26,6 @@ pub(super) const BUDGET_DEFAULT: u64 = 512 << 20;
 /// The charge for an open session, and for each command in it that the client has not acknowledged.
 pub(super) const SESSION_BYTES: u64 = 1_024;
 pub(super) const COMMAND_BYTES: u64 = 256;
-
-/// The charge for a key, in addition to its length.
-pub(super) const KEY_BYTES: u64 = 384;
 
 /// A response of up to this size is included in the charge for its record, and is never discarded.
 const SMALL_RESPONSE_BYTES: usize = 64;

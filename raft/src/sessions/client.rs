@@ -1,11 +1,6 @@
 //! The client's side of a session.
 
-use std::{
-    fmt,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -16,17 +11,13 @@ use super::{
     error::SessionError,
     response::{SessionResponse, StoredResponse},
     route::Route,
-    shared::{CloseBarrier, Shared, client_id},
+    shared::{CloseBarrier, Shared},
     ticket::SessionTicket,
 };
 use crate::{
-    env::Instant,
     runtime::{Handle, RefusalReason, Ticket},
     state_machine::StateMachine,
 };
-
-/// The default of [`Session::with_key_lifetime`].
-const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
 /// Sends commands to the cluster, and makes sure that each of them is applied once, even if it has to be sent several
 /// times.
@@ -42,7 +33,6 @@ const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 /// call [`close`](Self::close).
 pub struct Session<S: StateMachine<Response: StoredResponse>> {
     shared: Arc<Shared<S::Response>>,
-    key_lifetime: Duration,
 }
 
 impl<S: StateMachine<Response: StoredResponse>> Session<S> {
@@ -55,7 +45,7 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
 
     /// Creates a session like [`new`](Self::new), with another route to the cluster.
     pub(crate) fn over(route: Arc<dyn Route<S::Response>>, options: SessionOptions) -> Self {
-        Self { shared: Arc::new(Shared::new(route, options)), key_lifetime: KEY_LIFETIME }
+        Self { shared: Arc::new(Shared::new(route, options)) }
     }
 
     /// Makes `barrier` wait until this session is closed.
@@ -104,60 +94,11 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         self.propose(command).wait(timeout)
     }
 
-    /// Applies a command once for each `key`. A key can be, for example, the number of an order. Every later call with
-    /// the same key returns the response of the first one, and changes nothing. This also works for calls from other
-    /// processes, and after a crash.
-    ///
-    /// **The cluster remembers a key for a limited time**: for a day, unless
-    /// [`with_key_lifetime`](Self::with_key_lifetime) sets another time. After that, a call with the same key counts as
-    /// a new one, and its command is applied again.
-    ///
-    /// Use each key for one command only. If another command comes with the same key, it is not applied. A key has at
-    /// most 256 bytes.
-    ///
-    /// The call waits for the response at most for `timeout`, and never longer than half of the key's lifetime.
-    ///
-    /// This costs more than [`call`](Self::call). All nodes keep the key and the response in memory and in snapshots
-    /// until the key's lifetime is over. In a session, they forget the response as soon as the client has received it.
-    /// The keys have a [budget](super#the-budget). With the defaults, it allows 11 calls a second.
-    ///
-    /// # Errors
-    /// [`SessionError`] says whether the command may have been applied. It is safe to call this again with the same key
-    /// while the cluster remembers the key.
-    pub fn call_once(
-        &self,
-        key: impl Into<Bytes>,
-        command: impl Into<Bytes>,
-        timeout: Duration,
-    ) -> Result<S::Response, SessionError> {
-        self.propose_once(key.into(), command.into()).wait(timeout)
-    }
-
-    /// Begins the attempts of [`call_once`](Self::call_once).
-    pub(crate) fn propose_once(&self, key: Bytes, command: Bytes) -> KeyedCall<S::Response> {
-        let (began, lifetime) = (Instant::now(), self.key_lifetime);
-        let once = SessionCommand::Once { client: client_id(), lifetime, key, command };
-        let attempts = IdempotentCommand::begin(&self.shared, once);
-        KeyedCall { attempts: Some(attempts), began, limit: lifetime / 2 }
-    }
-
-    /// Sets how long the cluster remembers the keys of [`call_once`](Self::call_once), in [the log's
-    /// time](super#the-logs-time), rounded up to milliseconds. Default: one day. The time begins with the first
-    /// command with the key, and later calls do not extend it.
-    ///
-    /// If this is too small, a command is applied twice when a program tries again after a long pause. Choose several
-    /// times the longest such pause. If it is too large, the keys exhaust their [budget](Self::set_session_budget).
-    #[must_use]
-    pub fn with_key_lifetime(mut self, lifetime: Duration) -> Self {
-        self.key_lifetime = lifetime;
-        self
-    }
-
-    /// Sets [the budget](super#the-budget) for all sessions, keys and stored responses, in bytes. Default: 512 MiB. Waits
+    /// Sets [the budget](super#the-budget) for all sessions and stored responses, in bytes. Default: 512 MiB. Waits
     /// for the answer at most for `timeout`.
     ///
-    /// The budget is part of the replicated state, so it applies to all clients and survives restarts. No key is
-    /// forgotten early, not even if you lower the budget. [The guide](crate::guide::limits#the-session-budget) shows how
+    /// The budget is part of the replicated state, so it applies to all clients and survives restarts.
+    /// [The guide](crate::guide::limits#the-session-budget) shows how
     /// to choose it.
     ///
     /// # Errors
@@ -193,41 +134,6 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
     }
 }
 
-/// A command with a key. It is repeated only while a thread waits for it, or a task polls it.
-pub(crate) struct KeyedCall<R> {
-    /// `None` after the response was returned.
-    attempts: Option<Attempts<R, IdempotentCommand<R>>>,
-    began: Instant,
-    /// No attempt is made after this time. If the cluster had forgotten the key, it would apply the command again.
-    limit: Duration,
-}
-
-impl<R: StoredResponse> KeyedCall<R> {
-    pub(crate) fn wait(&mut self, timeout: Duration) -> Result<R, SessionError> {
-        let timeout = timeout.min(self.limit.saturating_sub(self.began.elapsed()));
-        let end = self.attempts()?.wait(timeout);
-        self.finish(end)
-    }
-
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<R, SessionError>> {
-        self.attempts()?.poll(context).map(|end| self.finish(end))
-    }
-
-    fn attempts(&mut self) -> Result<&mut Attempts<R, IdempotentCommand<R>>, SessionError> {
-        let attempts = self.attempts.as_mut().ok_or(SessionError::Answered)?;
-        if self.began.elapsed() >= self.limit {
-            attempts.make_no_more();
-        }
-        Ok(attempts)
-    }
-
-    fn finish(&mut self, end: Result<SessionResponse<R>, SessionError>) -> Result<R, SessionError> {
-        let SessionResponse::Applied(response) = end? else { return Err(SessionError::NotUnderstood) };
-        self.attempts = None;
-        Ok(response)
-    }
-}
-
 /// A command that needs no sequence number, because it can be repeated without one.
 struct IdempotentCommand<R> {
     shared: Arc<Shared<R>>,
@@ -257,7 +163,7 @@ impl<R: StoredResponse> Repeatable<R> for IdempotentCommand<R> {
 impl<S: StateMachine<Response: StoredResponse>> Clone for Session<S> {
     fn clone(&self) -> Self {
         self.shared.add_handle();
-        Self { shared: Arc::clone(&self.shared), key_lifetime: self.key_lifetime }
+        Self { shared: Arc::clone(&self.shared) }
     }
 }
 

@@ -79,9 +79,8 @@ impl Default for SessionOptions {
 /// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
 /// | `0x33` keep alive | session |
 /// | `0x34` close | session |
-/// | `0x35` once | client, lifetime of the key in ms, how many bytes the key has, the key, the command |
-/// | `0x36` set budget | the number of bytes |
-/// | `0x37` pass time | nothing |
+/// | `0x35` set budget | the number of bytes |
+/// | `0x36` pass time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -115,19 +114,7 @@ pub enum SessionCommand {
     KeepAlive(SessionId),
     /// Closes a session before its timeout.
     Close(SessionId),
-    /// A command with a key that its caller has chosen, without a session. It is applied once while the cluster
-    /// remembers the key. See [`Session::call_once`](super::Session::call_once).
-    Once {
-        /// The client that is charged for the key, as in [`Open`](Self::Open).
-        client: u64,
-        /// How long the cluster remembers the key, in the log's time. It is rounded up to milliseconds.
-        lifetime: Duration,
-        /// The key, such as the number of an order. It has at most 256 bytes.
-        key: Bytes,
-        /// The command for the state machine.
-        command: Bytes,
-    },
-    /// Sets the budget for sessions, keys and their responses, in bytes. See
+    /// Sets the budget for sessions and their responses, in bytes. See
     /// [`Session::set_session_budget`](super::Session::set_session_budget).
     SetBudget(u64),
     /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
@@ -139,9 +126,8 @@ const OPEN: u8 = 0x31;
 const APPLY: u8 = 0x32;
 const KEEP_ALIVE: u8 = 0x33;
 const CLOSE: u8 = 0x34;
-const ONCE: u8 = 0x35;
-const SET_BUDGET: u8 = 0x36;
-const PASS_TIME: u8 = 0x37;
+const SET_BUDGET: u8 = 0x35;
+const PASS_TIME: u8 = 0x36;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
 const TIMESTAMP_BYTES: usize = 16;
@@ -153,7 +139,7 @@ impl SessionCommand {
     /// Returns the command for the inner state machine, if this contains one.
     pub(crate) fn payload(&self) -> Option<&Bytes> {
         match self {
-            Self::Plain(command) | Self::Apply { command, .. } | Self::Once { command, .. } => Some(command),
+            Self::Plain(command) | Self::Apply { command, .. } => Some(command),
             Self::Open { .. } | Self::KeepAlive(_) | Self::Close(_) | Self::SetBudget(_) | Self::PassTime => {
                 None
             }
@@ -170,9 +156,9 @@ impl SessionCommand {
     /// A server does this for each connection. Otherwise a connection could invent any number of clients, and would get a
     /// share of the budget for each of them.
     pub(crate) fn bind_client(bytes: &mut Bytes, bound: &mut Option<u64>) {
-        if matches!(bytes.first(), Some(&(OPEN | ONCE)))
+        if matches!(bytes.first(), Some(&OPEN))
             && let Ok(mut command) = Self::decode(bytes)
-            && let Self::Open { client, .. } | Self::Once { client, .. } = &mut command
+            && let Self::Open { client, .. } = &mut command
         {
             let bound = *bound.get_or_insert(*client);
             if mem::replace(client, bound) != bound {
@@ -185,24 +171,21 @@ impl SessionCommand {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Self::Plain(command) => encode(PLAIN, &[], b"", command),
+            Self::Plain(command) => encode(PLAIN, &[], command),
             Self::Open { nonce, client, options } => {
                 let numbers = [*nonce, *client, milliseconds(options.timeout), options.window];
-                encode(OPEN, &numbers, b"", b"")
+                encode(OPEN, &numbers, b"")
             }
             Self::Apply { session, sequence, first_outstanding, command } => {
                 // The first outstanding number is never greater than the command's own number, because the client waits
                 // for this command too.
                 let behind = sequence.saturating_sub(*first_outstanding);
-                encode(APPLY, &[session.index.0, session.nonce, *sequence, behind], b"", command)
+                encode(APPLY, &[session.index.0, session.nonce, *sequence, behind], command)
             }
-            Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b"", b""),
-            Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b"", b""),
-            Self::Once { client, lifetime, key, command } => {
-                encode(ONCE, &[*client, milliseconds(*lifetime), key.len() as u64], key, command)
-            }
-            Self::SetBudget(bytes) => encode(SET_BUDGET, &[*bytes], b"", b""),
-            Self::PassTime => encode(PASS_TIME, &[], b"", b""),
+            Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b""),
+            Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
+            Self::SetBudget(bytes) => encode(SET_BUDGET, &[*bytes], b""),
+            Self::PassTime => encode(PASS_TIME, &[], b""),
         }
     }
 
@@ -243,11 +226,6 @@ impl SessionCommand {
             }
             KEEP_ALIVE => Self::KeepAlive(reader.session()?),
             CLOSE => Self::Close(reader.session()?),
-            ONCE => {
-                let client = reader.number()?;
-                let (lifetime, key_bytes) = (Duration::from_millis(reader.number()?), reader.number()?);
-                Self::Once { client, lifetime, key: reader.bytes(key_bytes)?, command: reader.rest() }
-            }
             SET_BUDGET => Self::SetBudget(reader.number()?),
             PASS_TIME => Self::PassTime,
             _ => return Err(FormatError::UnknownFormat(kind)),
@@ -255,12 +233,11 @@ impl SessionCommand {
     }
 }
 
-fn encode(kind: u8, numbers: &[u64], key: &[u8], command: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(HEAD_BYTES + key.len() + command.len());
+fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
+    let mut out = Vec::with_capacity(HEAD_BYTES + command.len());
     out.put_u8(kind);
     out.put_bytes(0, TIMESTAMP_BYTES);
     numbers.iter().for_each(|number| put_number(&mut out, *number));
-    out.put_slice(key);
     out.put_slice(command);
     out.into()
 }
@@ -293,9 +270,9 @@ mod tests {
     #[test]
     fn every_kind_has_the_bytes_that_are_documented() {
         let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
-        let (lifetime, command) = (Duration::from_millis(1_000), || Bytes::from("do"));
-        // 300 is 44 + 2 · 128, and 1,000 is 104 + 7 · 128.
-        let commands: [(SessionCommand, u8, &[u8]); 8] = [
+        let command = || Bytes::from("do");
+        // 300 is 44 + 2 · 128.
+        let commands: [(SessionCommand, u8, &[u8]); 7] = [
             (SessionCommand::Plain(command()), 0x30, b"do"),
             (SessionCommand::Open { nonce: 9, client: 3, options }, 0x31, &[9, 3, 1, 2]),
             (
@@ -310,13 +287,8 @@ mod tests {
             ),
             (SessionCommand::KeepAlive(SESSION), 0x33, &[128 + 44, 2, 9]),
             (SessionCommand::Close(SESSION), 0x34, &[128 + 44, 2, 9]),
-            (
-                SessionCommand::Once { client: 4, lifetime, key: "key".into(), command: command() },
-                0x35,
-                &[4, 128 + 104, 7, 3, b'k', b'e', b'y', b'd', b'o'],
-            ),
-            (SessionCommand::SetBudget(300), 0x36, &[128 + 44, 2]),
-            (SessionCommand::PassTime, 0x37, &[]),
+            (SessionCommand::SetBudget(300), 0x35, &[128 + 44, 2]),
+            (SessionCommand::PassTime, 0x36, &[]),
         ];
         let timestamp = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         for (command, first, fields) in commands {
@@ -352,15 +324,9 @@ mod tests {
     fn bytes_that_are_too_many_or_too_few_are_an_error() {
         let too_long = [&SessionCommand::Close(SESSION).encode()[..], &[0]].concat();
         assert_eq!(SessionCommand::decode(&too_long.into()), Err(FormatError::Damaged));
-        let once = SessionCommand::Once {
-            client: 4,
-            lifetime: Duration::ZERO,
-            key: "key".into(),
-            command: Bytes::new(),
-        };
-        let once = once.encode();
-        for length in 0..once.len() {
-            let cut = stamp(once.slice(..length), TIMESTAMP);
+        let close = SessionCommand::Close(SESSION).encode();
+        for length in 0..close.len() {
+            let cut = stamp(close.slice(..length), TIMESTAMP);
             assert_eq!(SessionCommand::decode(&cut), Err(FormatError::Damaged), "{length} bytes");
         }
         assert_eq!(SessionCommand::decode(&"hello".into()), Err(FormatError::UnknownFormat(b'h')));

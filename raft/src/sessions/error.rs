@@ -25,13 +25,6 @@ pub enum SessionError {
     /// passed, or after a call of [`Session::redirect`](super::Session::redirect).
     #[error("{0}; an earlier attempt may have been applied")]
     RefusedInDoubt(Refusal),
-    /// [The budget](super#the-budget) has no room for another key of [`Session::call_once`](super::Session::call_once).
-    /// The command was not applied.
-    #[error("{}", super::SessionRefusal::TooManyKeys)]
-    TooManyKeys,
-    /// The key of [`Session::call_once`](super::Session::call_once) has more than 256 bytes. The command was not applied.
-    #[error("{}", super::SessionRefusal::KeyTooLong)]
-    KeyTooLong,
     /// The command **was applied**, but its response was lost on the way. The nodes no longer have it, because they must
     /// stay within [the budget](super#the-budget).
     #[error("{}", super::SessionRefusal::ResponseDiscarded)]

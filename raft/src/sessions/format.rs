@@ -57,12 +57,6 @@ impl Reader {
         Ok(SessionId { index: LogIndex(self.number()?), nonce: self.number()? })
     }
 
-    /// Reads `length` bytes.
-    pub(super) fn bytes(&mut self, length: u64) -> Result<Bytes, FormatError> {
-        let length = usize::try_from(length).ok().filter(|length| *length <= self.bytes.len());
-        length.map(|length| self.bytes.split_to(length)).ok_or(FormatError::Damaged)
-    }
-
     /// Reads all remaining bytes.
     pub(super) fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.bytes)

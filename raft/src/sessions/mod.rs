@@ -70,20 +70,15 @@
 //!     ticket.wait(timeout)?;
 //! }
 //!
-//! // Every call with this key gets the first response, also from other processes and after a restart.
-//! assert_eq!(session.call_once("order 4711", "increment", timeout)?, 12);
-//! assert_eq!(session.call_once("order 4711", "increment", timeout)?, 12);
-//! assert_eq!(node.handle().query(()).wait(timeout)?.applied(), Some(12));
+//! assert_eq!(node.handle().query(()).wait(timeout)?.applied(), Some(11));
 //! session.close(timeout)?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! # Sequence numbers or keys
+//! # What a session does not cover
 //! A session belongs to one run of a program. After a crash, the program cannot use its old session to find out whether
-//! its last command was applied. For such commands, use a **key** that the program still knows after a restart, such as
-//! the number of an order ([`Session::call_once`]). By default, the cluster remembers a key for a day. After that, a
-//! command with the same key counts as a new one, and is applied again.
+//! its last command was applied. For such commands, [keep keys in your state](crate::guide::clients#keys-of-requests).
 //!
 //! [`SessionCommand::Plain`] is a command without a session. All commands in the log of a [`Sessions`] are
 //! [`SessionCommand`]s. If your program serves clients in other processes, it can pass on their bytes with
@@ -102,26 +97,25 @@
 //! gets [`SessionError::InDoubt`].
 //!
 //! # The budget
-//! Sessions, keys and their responses have a [budget](Session::set_session_budget) in bytes, which is part of the
+//! Sessions and their responses have a [budget](Session::set_session_budget) in bytes, which is part of the
 //! replicated state. When it is exhausted, the **client** that uses most gives way. A client is a process, with all its
-//! sessions and keys.
+//! sessions.
 //!
 //! | there is no room for | what happens | what that client may see |
 //! |---|---|---|
 //! | a response | its largest response is discarded, but the nodes remember that the command was applied | [`SessionError::ResponseDiscarded`], only if it sends that command again |
 //! | a session | its largest session ends, or the one that it has not used for the longest time | [`SessionError::InDoubt`], only if it was repeating a command |
-//! | a key | its new keys are refused, and no key is forgotten early | [`SessionError::TooManyKeys`] |
 //!
 //! In no case is a command applied twice. [The guide](crate::guide::limits#the-session-budget) has the numbers.
 //!
 //! # The log's time
-//! The timeouts of sessions, the lifetimes of keys and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
+//! The timeouts of sessions and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
 //! same time, which is part of the log. The leader writes a [timestamp](crate::Timestamp) from its monotonic clock into
 //! each command. The clocks of clients do not matter, and neither does the date on any machine. The time stands still
 //! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.
 //!
 //! # Updates
-//! Update all servers before any client uses a new kind of command, such as those with keys. A server that does not know a
+//! Update all servers before any client uses a new kind of command. A server that does not know a
 //! command refuses it, and [stops](crate::runtime::StopReason::UnknownCommand) if a newer leader has accepted it.
 
 mod attempts;
@@ -130,7 +124,6 @@ mod client;
 mod command;
 mod error;
 mod format;
-mod keys;
 mod response;
 mod route;
 mod shared;
@@ -141,7 +134,6 @@ mod table;
 mod tests;
 mod ticket;
 
-pub(crate) use client::KeyedCall;
 pub use client::Session;
 pub use command::{SessionCommand, SessionId, SessionOptions};
 pub use error::SessionError;

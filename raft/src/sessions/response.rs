@@ -40,16 +40,6 @@ pub enum SessionRefusal {
     /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command again later.
     #[error("the session has too many commands without a response: wait for earlier ones first")]
     WindowFull,
-    /// The key is new, and [the budget](super#the-budget) has no room for more keys of this client. The cluster does not
-    /// forget another key early, because the command of that key could then be applied twice.
-    #[error(
-        "the cluster remembers as many keys as its budget allows: raise the budget with `quorate session-budget` or \
-         `set_session_budget`, which takes effect at once"
-    )]
-    TooManyKeys,
-    /// The key is longer than 256 bytes.
-    #[error("the key is longer than 256 bytes: use a shorter one, such as a hash of it")]
-    KeyTooLong,
     /// The bytes are not a valid command.
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,

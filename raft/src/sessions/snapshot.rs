@@ -1,5 +1,4 @@
-//! The snapshot of a state machine with sessions: the table of sessions and keys, followed by the inner state machine's
-//! snapshot.
+//! The snapshot of a state machine with sessions: the table of sessions, followed by the inner state machine's snapshot.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -10,14 +9,12 @@
 //! | each session | index and nonce of its id, client, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
 //! | each response | sequence number, the stored response |
 //! | number | the budget, in bytes |
-//! | number | how many keys follow |
-//! | each key | length of the key, the key, client, end of its lifetime in ms, the stored response |
 //! | the rest | the state machine's snapshot |
 //!
 //! A stored response is the byte 1, its length and its bytes. It is the byte 0 if the response was discarded.
 //!
-//! Numbers have a variable length, with seven bits in each byte. Sessions are in the order of their ids, responses in
-//! the order of their sequence numbers, and keys in the order of their bytes.
+//! Numbers have a variable length, with seven bits in each byte. Sessions are in the order of their ids, and responses
+//! in the order of their sequence numbers.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +27,6 @@ use super::{
     budget::Stored,
     command::SessionId,
     format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
-    keys::{Remembered, RememberedKeys},
     response::StoredResponse,
     table::{Contents, LogTime, OpenSessions, SessionState, Table},
 };
@@ -43,23 +39,14 @@ const FORMAT: u8 = 0x05;
 
 /// Writes the contents of the table. The inner state machine's snapshot follows.
 pub(super) fn write<R: StoredResponse>(contents: &Contents<R>, output: &mut dyn Write) -> io::Result<()> {
-    let Contents { time, sessions, budget, keys } = contents;
+    let Contents { time, sessions, budget } = contents;
     output.write_all(&[FORMAT])?;
     write_number(output, time.now_ms)?;
     write_number(output, time.last.term.0)?;
     write_number(output, time.last.elapsed_ms)?;
     write_number(output, sessions.size() as u64)?;
     sessions.iter().try_for_each(|(id, state)| write_session(*id, state, output))?;
-    write_number(output, *budget)?;
-    write_number(output, keys.size() as u64)?;
-    let mut bytes = Vec::new();
-    for (key, Remembered { client, end_ms, response }) in keys {
-        write_run(output, key)?;
-        write_number(output, *client)?;
-        write_number(output, *end_ms)?;
-        write_response(response.response.as_ref(), &mut bytes, output)?;
-    }
-    Ok(())
+    write_number(output, *budget)
 }
 
 /// Writes an empty table.
@@ -113,8 +100,8 @@ pub(super) fn read<R: StoredResponse>(input: &mut dyn Read) -> Result<Table<R>, 
     let now_ms = read_number(input)?;
     let last = Timestamp { term: Term(read_number(input)?), elapsed_ms: read_number(input)? };
     let sessions = read_sessions(now_ms, input)?;
-    let (budget, keys) = (read_number(input)?, read_keys(now_ms, input)?);
-    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, budget, keys }))
+    let budget = read_number(input)?;
+    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, budget }))
 }
 
 /// Skips the table at the beginning of a snapshot, with responses of any type. The rest of `input` is the inner state
@@ -164,22 +151,6 @@ fn read_session<R: StoredResponse>(
     Ok((id, state))
 }
 
-fn read_keys<R: StoredResponse>(
-    now_ms: u64,
-    input: &mut dyn Read,
-) -> Result<RememberedKeys<R>, RestoreError> {
-    let mut keys = RememberedKeys::new_sync();
-    for _ in 0..read_number(input)? {
-        let (key, client, end_ms) = (read_run(input)?, read_number(input)?, read_number(input)?);
-        let is_next = keys.last().is_none_or(|(last, _)| *last < key);
-        if !is_next || end_ms < now_ms {
-            return Err(RestoreError::new(FormatError::Contradiction));
-        }
-        keys.insert_mut(key, Remembered { client, end_ms, response: Stored::new(read_response(input)?) });
-    }
-    Ok(keys)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -202,13 +173,10 @@ mod tests {
         };
         let id = |index| SessionId { index: LogIndex(index), nonce: u64::MAX };
         let sessions = [3, 200, 70_000].into_iter().map(|index| (id(index), state(index)));
-        let remembered =
-            |key: &'static str| (key.into(), Remembered { client: 5, end_ms: 80_000, response: stored(key) });
         Contents {
             time: LogTime { now_ms, last: Timestamp { term: Term(300), elapsed_ms: 1_000 } },
             budget: 300,
             sessions: sessions.collect(),
-            keys: ["", "order 7", "order 8"].into_iter().map(remembered).collect(),
         }
     }
 
@@ -234,13 +202,9 @@ mod tests {
             time: LogTime { now_ms: 5, last: Timestamp { term: Term(1), elapsed_ms: 2 } },
             sessions: [(SessionId { index: LogIndex(4), nonce: 8 }, state)].into_iter().collect(),
             budget: 7,
-            keys: [("ky".into(), Remembered { client: 2, end_ms: 9, response: Stored::new(None) })]
-                .into_iter()
-                .collect(),
         };
         let (time, sessions) = ([5, 1, 2], [1, 4, 8, 2, 1, 1, 5, 6, 3, 1, 3, 1, 1, b'r']);
-        let keys = [7, 1, 2, b'k', b'y', 2, 9, 0];
-        assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions, &keys].concat());
+        assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions, &[7]].concat());
     }
 
     #[test]
@@ -266,14 +230,11 @@ mod tests {
             read::<String>(&mut &*bytes).is_err_and(|error| error.to_string().contains("contradicts"))
         };
         assert!(is_contradiction(&bytes(&contents(69_999))), "a session was heard of in the future");
-        assert!(is_contradiction(&bytes(&contents(80_001))), "a key should have been forgotten");
         let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 0, 1, 0, 1, 0, 0]);
         let twice = [&head[..], &[2], &session, &session, &[9, 0]].concat();
         assert!(is_contradiction(&twice), "a session is there twice");
         let acknowledged = [&head[..], &[1, 1, 0, 0, 0, 1, 0, 1, 9, 1, 8, 0, 9, 0]].concat();
         assert!(is_contradiction(&acknowledged), "a response is below the first outstanding");
-        let twice = [&head[..], &[0, 9, 2, 1, b'k', 0, 9, 0, 1, b'k', 0, 9, 0]].concat();
-        assert!(is_contradiction(&twice), "a key is there twice");
     }
 
     proptest! {

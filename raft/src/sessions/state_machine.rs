@@ -57,7 +57,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         &mut self.state_machine
     }
 
-    /// Forgets all sessions and keys, and the time. Returns the inner state machine, which the caller must reset too.
+    /// Forgets all sessions, and the time. Returns the inner state machine, which the caller must reset too.
     pub(crate) fn reset(&mut self) -> &mut S {
         (self.table, self.journal) = (Table::new(), None);
         &mut self.state_machine
@@ -85,13 +85,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
             }
             SessionCommand::Apply { session, sequence, first_outstanding, command } => {
                 let id = CommandId { session, sequence, first_outstanding };
-                let decision = self.table.decide(index, id);
-                self.apply_once(index, &command, decision, |table, response| table.keep(id, response))?
-            }
-            SessionCommand::Once { client, lifetime, key, command } => {
-                let decision = self.table.decide_key(client, &key);
-                let keep = |table: &mut Table<_>, response| table.keep_key(client, &key, lifetime, response);
-                self.apply_once(index, &command, decision, keep)?
+                self.apply_once(index, id, &command)?
             }
             SessionCommand::SetBudget(bytes) => {
                 self.table.set_budget(bytes);
@@ -133,18 +127,17 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         })
     }
 
-    /// Applies a command if it has come for the first time, and stores the response with `keep`.
+    /// Applies a command if it has come for the first time, and stores the response.
     fn apply_once(
         &mut self,
         index: LogIndex,
+        id: CommandId,
         command: &Bytes,
-        decision: Decision<S::Response>,
-        keep: impl FnOnce(&mut Table<S::Response>, S::Response),
     ) -> Result<SessionResponse<S::Response>, ApplyError> {
-        Ok(match decision {
+        Ok(match self.table.decide(index, id) {
             Decision::Apply => {
                 let response = self.state_machine.try_apply(index, command)?;
-                keep(&mut self.table, response.clone());
+                self.table.keep(id, response.clone());
                 SessionResponse::Applied(response)
             }
             Decision::Duplicate(response) => SessionResponse::Applied(response),

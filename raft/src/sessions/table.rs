@@ -1,17 +1,12 @@
 //! The table of open sessions with their responses. Its [records](super::budget) are the same on every node.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
 
 use super::{
     budget::{BUDGET_DEFAULT, COMMAND_BYTES, SESSION_BYTES, Shares, Stored},
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
-    keys::{Keys, RememberedKeys},
     response::{SessionRefusal, StoredResponse},
 };
 use crate::{
@@ -22,7 +17,7 @@ use crate::{
 /// The sessions get this many bytes even if the budget is tiny, because no client could work without a session.
 const SESSIONS_BYTES_MIN: u64 = 64 << 10;
 
-/// All sessions and keys after a certain entry of the log.
+/// All sessions after a certain entry of the log.
 pub(super) struct Table<R> {
     time: LogTime,
     /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only the part
@@ -33,7 +28,6 @@ pub(super) struct Table<R> {
     /// The charges for the records of each session, by the index of its last command.
     records: Shares<(LogIndex, SessionId)>,
     large_responses: LargeResponses,
-    keys: Keys<R>,
     /// The budget in bytes. All nodes must apply the same commands, so it is set through the log.
     budget: u64,
     /// See [`SessionUsage::evictions`].
@@ -49,7 +43,6 @@ pub(super) struct Contents<R> {
     pub(super) time: LogTime,
     pub(super) sessions: OpenSessions<R>,
     pub(super) budget: u64,
-    pub(super) keys: RememberedKeys<R>,
 }
 
 /// The log's time. It is the same on all nodes that have applied the same commands.
@@ -92,8 +85,7 @@ pub(super) struct CommandId {
 
 /// What to do with a command.
 pub(super) enum Decision<R> {
-    /// The command has come for the first time. Apply it, and store the response with [`Table::keep`] or
-    /// [`Table::keep_key`].
+    /// The command has come for the first time. Apply it, and store the response with [`Table::keep`].
     Apply,
     /// The command was applied before. Answer with its first response.
     Duplicate(R),
@@ -102,12 +94,12 @@ pub(super) enum Decision<R> {
 
 impl<R: StoredResponse> Table<R> {
     pub(super) fn new() -> Self {
-        let (sessions, keys) = (OpenSessions::new_sync(), RememberedKeys::new_sync());
-        Self::of(Contents { time: LogTime::default(), sessions, budget: BUDGET_DEFAULT, keys })
+        let sessions = OpenSessions::new_sync();
+        Self::of(Contents { time: LogTime::default(), sessions, budget: BUDGET_DEFAULT })
     }
 
     pub(super) fn of(contents: Contents<R>) -> Self {
-        let Contents { time, sessions, budget, keys } = contents;
+        let Contents { time, sessions, budget } = contents;
         let ends = sessions.iter().map(|(id, state)| (state.end_ms(), *id)).collect();
         let (mut records, mut large_responses) = (Shares::new(), Shares::new());
         for (id, state) in &sessions {
@@ -116,13 +108,13 @@ impl<R: StoredResponse> Table<R> {
                 large_responses.update(state.client, None, response.charge(|| (*id, *sequence)));
             }
         }
-        Self { time, sessions, ends, records, large_responses, keys: Keys::new(keys), budget, evictions: 0 }
+        Self { time, sessions, ends, records, large_responses, budget, evictions: 0 }
     }
 
     /// Returns a copy of the current contents. This takes the same time for any size of the table.
     pub(super) fn contents(&self) -> Contents<R> {
         let (time, sessions) = (self.time, self.sessions.clone());
-        Contents { time, sessions, budget: self.budget, keys: self.keys.remembered() }
+        Contents { time, sessions, budget: self.budget }
     }
 
     pub(super) fn usage(&self) -> SessionUsage {
@@ -130,8 +122,6 @@ impl<R: StoredResponse> Table<R> {
             budget: self.budget,
             sessions: self.sessions.size() as u64,
             session_bytes: self.session_bytes(),
-            keys: self.keys.count(),
-            key_bytes: self.keys.bytes(),
             evictions: self.evictions,
         }
     }
@@ -147,8 +137,7 @@ impl<R: StoredResponse> Table<R> {
 
     /// Ends sessions and discards large responses until the rest fits into the budget.
     fn evict(&mut self) {
-        let key_limit = self.usage().key_budget();
-        let limit = (self.budget - key_limit).max(SESSIONS_BYTES_MIN);
+        let limit = (self.budget / 8).max(SESSIONS_BYTES_MIN);
         // Only the records decide which sessions end, because the sizes of responses may differ between nodes. They get
         // half of the room, so that the other half is always free for responses.
         while self.records.bytes() > limit / 2
@@ -163,11 +152,10 @@ impl<R: StoredResponse> Table<R> {
             self.store(id, sequence, None);
             self.evictions += 1;
         }
-        self.evictions += self.keys.evict(key_limit);
     }
 
-    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed, and forgets the
-    /// keys whose lifetime has ended. Returns how much time has passed, in milliseconds.
+    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed. Returns
+    /// how much time has passed, in milliseconds.
     pub(super) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
         let passed_ms = timestamp.ms_since(self.time.last);
         if passed_ms == 0 {
@@ -179,7 +167,6 @@ impl<R: StoredResponse> Table<R> {
         {
             self.close(id);
         }
-        self.keys.forget(self.time.now_ms);
         passed_ms
     }
 
@@ -284,22 +271,9 @@ impl<R: StoredResponse> Table<R> {
         old.is_none()
     }
 
-    /// Decides what to do with a client's command with a key.
-    pub(super) fn decide_key(&self, client: u64, key: &Bytes) -> Decision<R> {
-        self.keys.decide(client, key, self.usage().key_budget())
-    }
-
-    /// Stores the response to a command with a key that had [to be applied](Decision::Apply).
-    pub(super) fn keep_key(&mut self, client: u64, key: &Bytes, lifetime: Duration, response: R) {
-        self.keys.keep(client, key, self.time.now_ms, lifetime, response);
-        self.evict();
-    }
-
     /// Replaces the response that was just stored for `command`.
     pub(super) fn replace_response(&mut self, command: &SessionCommand, response: R) {
-        if let SessionCommand::Once { key, .. } = command {
-            self.keys.replace_response(key, Some(response));
-        } else if let SessionCommand::Apply { session, sequence, .. } = command {
+        if let SessionCommand::Apply { session, sequence, .. } = command {
             self.store(*session, *sequence, Some(response));
         }
         self.evict();

@@ -48,11 +48,11 @@ pub enum CallError {
     )]
     Unreachable(Arc<str>),
     /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
-    /// use [`Group::call_once`](crate::Group::call_once) or [sessions](crate::sessions).
+    /// use [keys](crate::guide::clients#keys-of-requests) or [sessions](crate::sessions).
     #[error("it is unknown whether the command has taken effect: {0}")]
     Unknown(UnknownReason),
     /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be able to
-    /// try again without applying a command twice, use [`Group::call_once`](crate::Group::call_once) or
+    /// try again without applying a command twice, use [keys](crate::guide::clients#keys-of-requests) or
     /// [sessions](crate::sessions).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
@@ -83,9 +83,6 @@ pub enum CallError {
         "the state machine has failed at this command, and an operator has skipped it: do not send it again"
     )]
     Skipped,
-    /// The key of [`Group::call_once`](crate::Group::call_once) cannot be used. The command was not applied.
-    #[error(transparent)]
-    Key(SessionError),
     /// The servers do not know the command, or their reply has another type than this program expects. The command may
     /// have taken effect.
     #[error(
@@ -122,7 +119,6 @@ impl CallError {
             | Self::NotReadOnly
             | Self::ReadFailed(_)
             | Self::Skipped
-            | Self::Key(_)
             | Self::WaitTimedOut => false,
         }
     }

@@ -19,7 +19,7 @@ fn backups_of_every_version_can_be_restored() {
     if files::may_add() && !latest.exists() {
         let made = tempfile::tempdir().unwrap();
         let server = server(made.path()).start(Counter::default()).unwrap();
-        assert_eq!((server.call(3).unwrap(), server.call_once("key", 4).unwrap()), (3, 7));
+        assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
         assert_eq!(server.group("more").start(Counter::default()).unwrap().call(7).unwrap(), 7);
         let file = made.path().join("backup");
         server.backup(&file).wait(std::time::Duration::from_secs(60)).unwrap();
@@ -30,7 +30,6 @@ fn backups_of_every_version_can_be_restored() {
         backup::open(files::path(name)).unwrap().restore(directory.path(), |_| {}).unwrap();
         let server = server(directory.path()).start(Counter::default()).unwrap();
         assert_eq!(server.read(|counter| counter.0).unwrap(), 7, "{name}");
-        assert_eq!(server.call_once("key", 4).unwrap(), 7, "{name}: it was done before");
         let more = server.group("more").start(Counter::default()).unwrap();
         assert_eq!(more.call(1).unwrap(), 8, "{name}");
     }

@@ -49,7 +49,7 @@ fn servers_of_every_version_go_on_where_they_were() {
     if files::may_add() && !latest.exists() {
         let made = tempfile::tempdir().unwrap();
         let server = server(made.path()).start(Counter::default()).unwrap();
-        assert_eq!((server.call(3).unwrap(), server.call_once("key", 4).unwrap()), (3, 7));
+        assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
         // Until the log holds a snapshot, with commands after it.
         while server.status().counters.snapshots_made == 0 {
             server.call(0).unwrap();
@@ -63,7 +63,6 @@ fn servers_of_every_version_go_on_where_they_were() {
         copy(&files::path(name), directory.path());
         let server = server(directory.path()).start(Counter::default()).unwrap();
         assert_eq!(server.read(|counter| counter.0).unwrap(), 7, "{name}");
-        assert_eq!(server.call_once("key", 4).unwrap(), 7, "{name}: it was done before");
         assert_eq!(server.call(1).unwrap(), 8, "{name}");
     }
 }

@@ -53,12 +53,6 @@ fn apply() -> SessionCommand {
     SessionCommand::Apply { session: SESSION, sequence, first_outstanding, command: "x".into() }
 }
 
-/// A command with a key of its caller's own.
-fn once() -> SessionCommand {
-    let lifetime = Duration::from_secs(86_400);
-    SessionCommand::Once { client: 9, lifetime, key: "order 7".into(), command: "x".into() }
-}
-
 fn commands() -> Vec<(&'static str, SessionCommand)> {
     let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
     vec![
@@ -67,7 +61,6 @@ fn commands() -> Vec<(&'static str, SessionCommand)> {
         ("apply", apply()),
         ("keep alive", SessionCommand::KeepAlive(SESSION)),
         ("close", SessionCommand::Close(SESSION)),
-        ("once", once()),
         ("set budget", SessionCommand::SetBudget(5_000_000)),
         ("pass time", SessionCommand::PassTime),
     ]
@@ -88,11 +81,11 @@ fn commands_of_this_version_mean_what_they_meant() {
     }
 }
 
-/// A session with one response that its client may still ask for, and a key.
+/// A session with one response that its client may still ask for.
 fn sessions() -> Sessions<Counter> {
     let mut sessions = Sessions::<Counter>::default();
     let commands = commands();
-    for (index, name) in [(299, "plain"), (300, "open"), (301, "apply"), (302, "once")] {
+    for (index, name) in [(299, "plain"), (300, "open"), (301, "apply")] {
         let (_, command) = commands.iter().find(|(known, _)| *known == name).unwrap();
         let _response = sessions.apply(LogIndex(index), &stamped(command));
     }
@@ -103,13 +96,12 @@ fn sessions() -> Sessions<Counter> {
 fn snapshots_of_this_version_hold_the_sessions_and_the_state() {
     let mut today = Vec::new();
     sessions().snapshot()(&mut today).unwrap();
-    files::expect_today(SNAPSHOTS, &[("one session and one key", today)]);
+    files::expect_today(SNAPSHOTS, &[("one session", today)]);
     for (name, bytes) in files::read(SNAPSHOTS) {
         let mut restored = Sessions::<Counter>::default();
         restored.restore(&mut &bytes[..]).unwrap();
-        assert_eq!(restored.query(()), 3, "{name}");
-        let again = [(303, apply()), (304, once())];
-        let again = again.map(|(index, command)| restored.apply(LogIndex(index), &stamped(&command)));
-        assert_eq!(again, [2, 3].map(SessionResponse::Applied), "{name}: they were applied before");
+        assert_eq!(restored.query(()), 2, "{name}");
+        let again = restored.apply(LogIndex(302), &stamped(&apply()));
+        assert_eq!(again, SessionResponse::Applied(2), "{name}: it was applied before");
     }
 }

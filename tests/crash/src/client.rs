@@ -30,13 +30,6 @@ pub struct Worker {
 /// An answer that is wrong in itself.
 #[derive(Debug)]
 pub enum Finding {
-    /// Two calls with the same key had different replies.
-    NotOnce {
-        /// The first reply.
-        first: u64,
-        /// The second reply.
-        second: u64,
-    },
     /// An error that no healthy server returns.
     Strange(CallError),
 }
@@ -107,21 +100,8 @@ impl Worker {
 
     /// Returns the number that was replaced, or an error if the outcome is unknown. Returns `None` if the write
     /// certainly has not taken effect.
-    fn write(&mut self, register: u64, value: u64) -> Result<Option<Result<u64, CallError>>, Finding> {
-        let (client, command) = (self.placement.client(register), Command::Swap { register, value });
-        if !self.random.random_ratio(1, 16) {
-            return outcome(client.call(command));
-        }
-        // The write is sent twice with the same key. The second call must change nothing.
-        let key = value.to_be_bytes();
-        let first = outcome(client.call_once(key, command))?;
-        if let Some(Ok(first)) = first
-            && let Some(Ok(second)) = outcome(client.call_once(key, command))?
-            && first != second
-        {
-            return Err(Finding::NotOnce { first, second });
-        }
-        Ok(first)
+    fn write(&self, register: u64, value: u64) -> Result<Option<Result<u64, CallError>>, Finding> {
+        outcome(self.placement.client(register).call(Command::Swap { register, value }))
     }
 }
 
@@ -143,9 +123,6 @@ fn no_effect(result: Result<u64, CallError>) -> Result<Option<u64>, Finding> {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotOnce { first, second } => {
-                write!(f, "two calls with the same key were answered {first} and {second}")
-            }
             Self::Strange(error) => write!(f, "a client was told: {error}"),
         }
     }

@@ -30,7 +30,6 @@ const CLIENTS: u64 = 4;
 
 /// The sessions of clients that vanish stay for ten minutes. The budget lets them reach their limit much earlier.
 const SESSION_BUDGET: u64 = 1 << 20;
-const KEY_LIFETIME: Duration = Duration::from_secs(10);
 
 /// What is measured, and by how much it may grow. Each server keeps a few bytes for each group that was removed.
 const RESOURCES: [(&str, u64); 4] =
@@ -124,7 +123,6 @@ fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
     let group = client.group::<Registers>(group_name(round.saturating_sub(2 + number)));
     for group in [&**client, &group] {
         group.call(write)?;
-        group.with_key_lifetime(KEY_LIFETIME).call_once(format!("{round}-{number}"), write)?;
         let seen = group.query(read)?;
         drop(group.watch_async(read, &seen));
     }

@@ -87,11 +87,11 @@ impl Drop for Leaves<'_> {
     }
 }
 
-/// Writes with long keys, so that the log often needs new files.
+/// Writes the number five times, so that the log often needs new files.
 fn write(client: &Client<Registers>, number: u64) -> Result<(), String> {
-    let key = format!("{number:0250}");
-    let written = client.call_once(key, Command::Swap { register: number, value: number });
-    written.map(drop).map_err(|error| format!("write {number}: {error}"))
+    let calls = [(); 5].map(|()| client.call_async(Command::Swap { register: number, value: number }));
+    let written = calls.into_iter().try_for_each(|mut call| call.wait(TIMEOUT).map(drop));
+    written.map_err(|error| format!("write {number}: {error}"))
 }
 
 /// Writes all these numbers, several at a time.

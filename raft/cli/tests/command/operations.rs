@@ -68,32 +68,3 @@ fn a_read_replica_is_added_promoted_and_demoted() {
     assert!(demoted.output.starts_with("n1 is a read replica. The cluster then has 1 server"), "{demoted:?}");
     assert_eq!(replica.report().role, "leader");
 }
-
-#[test]
-fn a_budget_of_keys_that_runs_out_is_reported_and_raised() {
-    let cluster = Cluster::of(1);
-    let server = &cluster.servers[0];
-    let group = server.group("orders").timeout(PATIENCE).start(()).unwrap().with_timeout(PATIENCE);
-    let set = |arguments: &[&str]| {
-        let arguments = [&["session-budget"], arguments].concat();
-        wait_until("the budget is set", || cluster.run(&arguments).code == 0);
-    };
-    set(&["1KiB"]);
-    set(&["1KiB", "--group", "orders"]);
-    for key in ["zero", "one"] {
-        server.call_once(key, ()).unwrap();
-        group.call_once(key, ()).unwrap();
-    }
-    assert!(server.call_once("two", ()).is_err() && group.call_once("two", ()).is_err());
-    wait_until("both problems are reported", || {
-        let status = cluster.run(&["status"]).output;
-        status.contains("uses 86 % of the budget") && status.contains("`set_session_budget` (group orders)")
-    });
-
-    set(&["1MiB", "--group", "orders"]);
-    assert!(server.call_once("two", ()).is_err() && group.call_once("two", ()).is_ok());
-    set(&["1MiB"]);
-    cluster.wait_until_all_is_well();
-    let missing = cluster.run(&["session-budget", "1MiB", "--group", "invoices"]);
-    assert!(missing.code == 1 && missing.errors.contains("there is no group invoices"), "{missing:?}");
-}

@@ -73,8 +73,6 @@ pub(super) enum Bootstrap {
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Call(Command),
-    /// Appends the command with this number, which is also its key.
-    CallOnce(u64),
     Query(Consistency, Command),
     /// Reads with a closure.
     Read,
@@ -396,16 +394,13 @@ impl<S: AnyLedger> Handle for Group<S> {
             Request::Query(_, command) => *command == Command::BackgroundGet,
             Request::Read => true,
             Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
-            Request::Call(_) | Request::CallOnce(_) => false,
+            Request::Call(_) => false,
         };
         let group = self.with_timeout(timeout);
         let group = if in_background { group.with_background_reads() } else { group };
         let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
         match request {
             Request::Call(command) => group.call(known::<S>(command)?),
-            Request::CallOnce(number) => {
-                group.call_once(number.to_string(), known::<S>(Command::Append(number))?)
-            }
             Request::Query(consistency, command) => {
                 group.with_consistency(consistency).query(known::<S>(command)?)
             }

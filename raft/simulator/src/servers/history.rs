@@ -39,8 +39,6 @@ pub(super) struct History {
     time_samples: Vec<TimeSample>,
     /// The commands whose clients were told that they have no effect, and those that were sent to an earlier cluster.
     pub(super) refused: BTreeSet<u64>,
-    /// The number of the latest command with a key. Any client may send it again.
-    pub(super) last_keyed: Option<u64>,
 }
 
 /// Checks what the state itself has noticed.

@@ -256,7 +256,7 @@ impl Admin {
         })
     }
 
-    /// Sets the main group's budget for sessions and keys, in bytes: see [`Group::set_session_budget`]. With the name of
+    /// Sets the main group's budget for sessions, in bytes: see [`Group::set_session_budget`]. With the name of
     /// a `group`, sets the budget of that group instead.
     ///
     /// # Errors

@@ -1,5 +1,5 @@
-//! The conditions of a node: it knows no leader, misses a member, cannot make snapshots, is overloaded, receives invalid
-//! messages, or runs out of keys.
+//! The conditions of a node: it knows no leader, misses a member, cannot make snapshots, is overloaded, or receives
+//! invalid messages.
 
 use std::fmt::Display;
 
@@ -20,7 +20,6 @@ impl Driver {
     /// Raises and clears the conditions that are checked in each tick.
     pub(super) fn tick_conditions(&self) {
         self.check_leader();
-        self.check_session_usage();
         // A server checks its named groups together, because thousands of them would miss the same member.
         if !self.conditions.is_of_named_group() {
             self.check_silent_members();
@@ -42,20 +41,6 @@ impl Driver {
                  state machine is slow or the machine busy, or have clients send less"
             );
         }
-    }
-
-    fn check_session_usage(&self) {
-        let Some(usage) = self.session_usage.filter(|usage| usage.is_high()) else {
-            self.conditions.clear(Kind::KeyBudgetLow);
-            return;
-        };
-        raise!(
-            self.conditions,
-            Kind::KeyBudgetLow,
-            "`call_once` uses {} % of the budget for keys, and will soon refuse new keys or discard replies: raise the budget with \
-             `quorate session-budget` or `set_session_budget`",
-            usage.keys_used_percent()
-        );
     }
 
     fn check_silent_members(&self) {

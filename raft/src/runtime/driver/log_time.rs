@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::Driver;
 use crate::{
     consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, StateRole, Term},
-    state_machine::{SessionUsage, StateMachine, Timestamp},
+    state_machine::{StateMachine, Timestamp},
 };
 
 /// The shortest interval at which a leader writes timestamps while no command comes.
@@ -159,11 +159,9 @@ impl Driver {
         }
     }
 
-    /// Returns the time after which a leader that quiesces now must wake up: if its state waits for a time, or if
-    /// operators are warned of keys that may have expired by then.
+    /// Returns the time after which a leader that quiesces now must wake up, if its state waits for a time.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
-        let has_many_keys = self.session_usage.is_some_and(SessionUsage::is_high);
-        let clock = self.log_clock.as_ref().filter(|clock| clock.next_deadline.is_some() || has_many_keys)?;
+        let clock = self.log_clock.as_ref().filter(|clock| clock.next_deadline.is_some())?;
         Some(clock.until_time_command())
     }
 }

@@ -52,9 +52,7 @@ impl NodeStatus {
 fn describe_sessions(usage: SessionUsage, page: &mut Page<'_>) {
     page.gauge("quorate_sessions", "Client sessions that are open", usage.sessions);
     page.gauge("quorate_session_bytes", "The part of the budget that sessions use", usage.session_bytes);
-    page.gauge("quorate_keys", "Keys of `call_once` that are remembered", usage.keys);
-    page.gauge("quorate_key_bytes", "The part of the budget that keys use", usage.key_bytes);
-    page.gauge("quorate_session_budget_bytes", "The budget for sessions and keys", usage.budget);
+    page.gauge("quorate_session_budget_bytes", "The budget for sessions", usage.budget);
     let help = "Sessions that were ended and replies that were discarded to stay within the budget";
     page.counter("quorate_session_evictions", help, usage.evictions);
 }

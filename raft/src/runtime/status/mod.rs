@@ -48,8 +48,7 @@ pub struct NodeStatus {
     pub entries_being_applied: u64,
     /// Whether the storage is full. A leader then refuses commands. At most a tick old.
     pub is_storage_full: bool,
-    /// How many keys of `call_once` the state machine remembers, if it has [sessions](crate::sessions); at most a tick
-    /// old.
+    /// What the [sessions](crate::sessions) of the state machine store, if it has any; at most a tick old.
     pub session_usage: Option<SessionUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,

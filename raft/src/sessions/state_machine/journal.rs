@@ -1,6 +1,6 @@
 //! The changes of the table of sessions, for a state machine that commits often.
 //!
-//! The table may have a million keys, so a commit does not store all of it. It stores the commands since the previous
+//! The table may have many megabytes, so a commit does not store all of it. It stores the commands since the previous
 //! commit without their payloads, and their responses. After a restart, these commands are applied to the last
 //! [complete table](snapshot) again, by the same code as the first time.
 //!

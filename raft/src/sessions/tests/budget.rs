@@ -1,6 +1,6 @@
 //! Tests that greedy clients exhaust only their own share of the budget.
 
-use std::{io::Read, time::Duration};
+use std::io::Read;
 
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _};
@@ -15,7 +15,7 @@ use crate::{
     state_machine::{RestoreError, SessionUsage, StateMachine, Timestamp},
 };
 
-/// Sessions get 128 KiB of this, which is enough for 64 of them. Keys get 896 KiB.
+/// Sessions get 128 KiB of this, which is enough for 64 of them.
 const BUDGET: u64 = 1 << 20;
 const MODEST: u64 = 1;
 const GREEDY: u64 = 2;
@@ -64,7 +64,7 @@ impl Replica {
         let timestamp = Timestamp { term: Term(1), elapsed_ms: self.1.0 };
         let response = self.0.apply(self.1, &Sessions::<Filler>::stamp(command.encode(), timestamp));
         let usage = self.usage();
-        assert!(usage.session_bytes <= BUDGET / 8 && usage.key_bytes <= usage.key_budget(), "{usage:?}");
+        assert!(usage.session_bytes <= BUDGET / 8, "{usage:?}");
         response
     }
 
@@ -99,24 +99,19 @@ fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
     SessionCommand::Apply { session, sequence, first_outstanding: 0, command: bytes.to_string().into() }
 }
 
-fn once(client: u64, key: u64, bytes: usize) -> SessionCommand {
-    let (key, command) = (key.to_string().into(), bytes.to_string().into());
-    SessionCommand::Once { client, lifetime: Duration::from_secs(5), key, command }
-}
-
 #[test]
 fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
     let mut replica = Replica::new(0);
     let (modest, greedy) = (replica.open(MODEST), replica.open(GREEDY));
-    let modest = [call(modest, 0, 5_000), once(MODEST, 0, 5_000)];
-    let greedy = (1..20).flat_map(|number| [call(greedy, number, 100_000), once(GREEDY, number, 100_000)]);
+    let modest = [call(modest, 0, 5_000)];
+    let greedy = (1..20).map(|number| call(greedy, number, 100_000));
     let greedy: Vec<_> = greedy.collect();
     assert!(modest.iter().chain(&greedy).all(|command| replica.is_answered(command)));
     assert!(replica.usage().evictions > 0);
     replica.restart();
     assert!(modest.iter().all(|command| replica.is_answered(command)));
     assert!(greedy[..4].iter().all(|command| replica.apply(command) == DISCARDED));
-    assert_eq!(replica.applied().len(), 40);
+    assert_eq!(replica.applied().len(), 20);
 }
 
 #[test]
@@ -143,21 +138,6 @@ fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
     assert_eq!(replica.applied().len(), 1);
 }
 
-#[test]
-fn a_client_with_very_many_keys_leaves_room_for_others_and_gets_its_own_back() {
-    let mut replica = Replica::new(0);
-    let refused = (0..4_000).find(|key| !replica.is_answered(&once(GREEDY, *key, 0))).unwrap();
-    replica.restart();
-    assert_eq!(
-        replica.apply(&once(GREEDY, refused, 0)),
-        SessionResponse::Refused(SessionRefusal::TooManyKeys)
-    );
-    assert!((10_000..10_100).all(|key| replica.is_answered(&once(MODEST, key, 0))));
-    replica.1 = LogIndex(100_000);
-    assert!(replica.is_answered(&once(GREEDY, refused, 0)));
-    assert_eq!((replica.usage().keys, replica.usage().key_bytes), (1, 388));
-}
-
 /// A rolling update may add a field to the replies. One replica here has larger responses, and one restarts often.
 #[test]
 fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
@@ -174,8 +154,7 @@ fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
                 let sequence = random.random_range(0..30);
                 SessionCommand::Apply { session, sequence, first_outstanding: sequence, command: "9".into() }
             }
-            20..50 => call(session, random.random_range(0..30), bytes),
-            _ => once(client, random.random_range(0..20_000), bytes),
+            _ => call(session, random.random_range(0..30), bytes),
         };
         let [steady, restarting, _] = replicas.each_mut().map(|replica| replica.apply(&command));
         assert_eq!(steady, restarting, "step {step}");
@@ -191,5 +170,5 @@ fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
     assert!(updated.usage().evictions > steady.usage().evictions);
     steady.1 = LogIndex(10_000_000);
     assert_eq!(steady.apply(&SessionCommand::PassTime), SessionResponse::Done);
-    assert_eq!((steady.usage().session_bytes, steady.usage().key_bytes), (0, 0));
+    assert_eq!(steady.usage().session_bytes, 0);
 }

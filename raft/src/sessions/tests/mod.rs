@@ -139,16 +139,6 @@ fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'s
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
 }
 
-/// Returns a command with a key that is remembered for a second.
-fn once(key: &'static str, command: &'static str) -> SessionCommand {
-    SessionCommand::Once {
-        client: 0,
-        lifetime: Duration::from_secs(1),
-        key: key.into(),
-        command: command.into(),
-    }
-}
-
 const EXPIRED: SessionResponse<u64> = SessionResponse::Refused(SessionRefusal::Expired);
 
 #[test]
@@ -247,42 +237,6 @@ fn a_command_without_a_session_is_applied_each_time() {
     let plain = SessionCommand::Plain("plain".into());
     assert_eq!(replica.apply(&plain), SessionResponse::Applied(1));
     assert_eq!(replica.apply(&plain), SessionResponse::Applied(2));
-}
-
-#[test]
-fn a_command_with_a_key_is_applied_once_for_as_long_as_the_key_is_remembered() {
-    let mut replica = Replica::default();
-    assert_eq!(replica.at(1, 5_000).apply(&once("order 7", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("order 8", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.at(1, 5_500).apply(&once("order 7", "cancel")), SessionResponse::Applied(1));
-    replica.restart();
-    assert_eq!(replica.at(1, 6_000).apply(&once("order 7", "pay")), SessionResponse::Applied(1));
-    assert_eq!((replica.times("pay"), replica.times("cancel")), (2, 0));
-    let forgotten = replica.at(1, 6_001).apply(&once("order 7", "pay"));
-    assert_eq!(forgotten, SessionResponse::Applied(3));
-
-    let key = Bytes::from(vec![b'k'; 257]);
-    let lifetime = Duration::from_millis(1_000);
-    let too_long = |key| SessionCommand::Once { client: 0, lifetime, key, command: "long".into() };
-    let refused = SessionResponse::Refused(SessionRefusal::KeyTooLong);
-    assert_eq!(replica.apply(&too_long(key.clone())), refused);
-    assert_eq!(replica.apply(&too_long(key.slice(..256))), SessionResponse::Applied(4));
-}
-
-#[test]
-fn the_budget_of_keys_is_replicated_and_a_lower_one_forgets_no_key() {
-    let mut replica = Replica::default();
-    let (full, done) = (SessionResponse::Refused(SessionRefusal::TooManyKeys), SessionResponse::Done);
-    assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(1)), done);
-    replica.restart();
-    assert_eq!(replica.sessions.session_usage().map(|usage| (usage.keys, usage.budget)), Some((2, 1)));
-    assert_eq!(replica.apply(&once("three", "pay")), full);
-    assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(2_000)), done);
-    assert_eq!(replica.apply(&once("three", "pay")), SessionResponse::Applied(3));
 }
 
 #[test]

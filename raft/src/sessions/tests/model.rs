@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::super::{SessionCommand, SessionId, SessionRefusal, SessionResponse, command::milliseconds};
 use crate::consensus::LogIndex;
 
@@ -13,16 +11,9 @@ pub(super) struct Model {
     index: u64,
     now_ms: u64,
     applied: u64,
-    budget: Option<u64>,
     open: BTreeMap<SessionId, Open>,
     /// The first response to each command.
     first: BTreeMap<(SessionId, u64), u64>,
-    keys: BTreeMap<Bytes, Known>,
-}
-
-struct Known {
-    end_ms: u64,
-    response: u64,
 }
 
 struct Open {
@@ -38,7 +29,6 @@ impl Model {
         self.index += 1;
         self.now_ms = now_ms;
         self.open.retain(|_, open| now_ms - open.heard_ms <= open.timeout_ms);
-        self.keys.retain(|_, known| now_ms <= known.end_ms);
         match command {
             SessionCommand::Plain(_) => SessionResponse::Applied(self.count()),
             SessionCommand::Open { nonce, options, .. } => {
@@ -59,24 +49,7 @@ impl Model {
                 self.open.remove(session);
                 SessionResponse::Closed
             }
-            SessionCommand::SetBudget(bytes) => {
-                self.budget = Some(*bytes);
-                SessionResponse::Done
-            }
-            SessionCommand::PassTime => SessionResponse::Done,
-            SessionCommand::Once { key, lifetime, .. } => {
-                if !self.keys.contains_key(key) {
-                    // There are too few keys for the limit of a single client, and each has one byte.
-                    let needed = 385 * (self.keys.len() as u64 + 1);
-                    if self.budget.is_some_and(|budget| needed > budget - budget / 8) {
-                        return SessionResponse::Refused(SessionRefusal::TooManyKeys);
-                    }
-                    let known =
-                        Known { end_ms: self.now_ms + milliseconds(*lifetime), response: self.count() };
-                    self.keys.insert(key.clone(), known);
-                }
-                SessionResponse::Applied(self.keys[key].response)
-            }
+            SessionCommand::SetBudget(_) | SessionCommand::PassTime => SessionResponse::Done,
         }
     }
 

@@ -41,11 +41,6 @@ enum Step {
         client: usize,
     },
     Plain,
-    /// A client sends a command with a key, which arrives at once.
-    Once {
-        key: u8,
-        lifetime_ms: u64,
-    },
     SetBudget {
         bytes: u64,
     },
@@ -69,7 +64,6 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any.prop_map(|client| Step::KeepAlive { client }),
         1 => any.prop_map(|client| Step::Close { client }),
         1 => Just(Step::Plain),
-        6 => (0u8..4, 0u64..1_000).prop_map(|(key, lifetime_ms)| Step::Once { key, lifetime_ms }),
         4 => (1u64..400).prop_map(|ms| Step::Pass { ms }),
         1 => (0u64..2_000).prop_map(|bytes| Step::SetBudget { bytes }),
         1 => Just(Step::Elect),
@@ -134,11 +128,6 @@ impl World {
                 drop(self.commit(&command)?);
             }
             Step::Plain => drop(self.commit(&SessionCommand::Plain("plain".into()))?),
-            Step::Once { key, lifetime_ms } => {
-                let (key, lifetime) = (vec![key].into(), Duration::from_millis(lifetime_ms));
-                let command = "plain".into();
-                drop(self.commit(&SessionCommand::Once { client: 0, lifetime, key, command })?);
-            }
             Step::Pass { ms } => self.now_ms += ms,
             Step::SetBudget { bytes } => drop(self.commit(&SessionCommand::SetBudget(bytes))?),
             Step::Elect => self.term = (self.term.0 + 1, self.logged_ms),

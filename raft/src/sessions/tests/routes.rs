@@ -152,17 +152,6 @@ fn a_command_takes_effect_once_whatever_happens_to_connections_and_sessions() {
 }
 
 #[test]
-fn a_command_with_a_key_takes_effect_once_whoever_sends_it() {
-    let remote = Arc::new(Remote::default());
-    for event in EVENTS {
-        remote.events.lock().push_back(event);
-        let command = session(&remote).call_once("order 7", "pay", PATIENCE);
-        assert_eq!(command, Ok(1), "{event:?}");
-    }
-    assert_eq!(remote.replica.lock().times("pay"), 1);
-}
-
-#[test]
 fn commands_that_come_while_the_session_is_opened_share_it_and_are_then_sent_at_once() {
     let remote = Arc::new(Remote::default());
     *remote.held.lock() = Some(Vec::new());

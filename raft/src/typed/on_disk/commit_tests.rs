@@ -158,39 +158,35 @@ fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
     (1..).zip(commands).map(entry).collect()
 }
 
-fn once(key: u64, lifetime: Duration, command: Command) -> SessionCommand {
-    SessionCommand::Once {
-        client: 0,
-        lifetime,
-        key: Bytes::from(key.to_string()),
-        command: typed::encode(&command).unwrap(),
-    }
+const SESSION: SessionId = SessionId { index: LogIndex(1), nonce: 7 };
+
+/// Returns the command that opens [`SESSION`], if it is the first of a log.
+fn open() -> SessionCommand {
+    let options = SessionOptions { window: u64::MAX, ..SessionOptions::default() };
+    SessionCommand::Open { nonce: SESSION.nonce, client: 0, options }
 }
 
-/// Returns a log in which many commands come more than once, and keys expire.
+fn apply(sequence: u64, first_outstanding: u64, command: Command) -> SessionCommand {
+    let command = typed::encode(&command).unwrap();
+    SessionCommand::Apply { session: SESSION, sequence, first_outstanding, command }
+}
+
+/// Returns a log in which many commands come more than once, and sessions expire.
 fn random_log(may_fail: bool) -> Vec<Entry> {
     let mut random = Pcg64::seed_from_u64(1);
-    let session = SessionId { index: LogIndex(1), nonce: 7 };
+    let options = SessionOptions { timeout: Duration::from_millis(40), ..SessionOptions::default() };
     let draw = |number: u64| {
         let command = match random.random_range(0..6) {
             0 if may_fail => Command::RollBack,
             1 if may_fail => Command::InsertOrphan,
             _ => Command::Insert(number),
         };
-        let (sequence, first_outstanding) = (number / 4 + random.random_range(0..4), number / 8);
         match random.random_range(0..5) {
-            0 => SessionCommand::Open { nonce: number, client: 0, options: SessionOptions::default() },
-            1 | 2 => once(random.random_range(0..12), Duration::from_millis(40), command),
-            _ => SessionCommand::Apply {
-                session,
-                sequence,
-                first_outstanding,
-                command: typed::encode(&command).unwrap(),
-            },
+            0 => SessionCommand::Open { nonce: number, client: 0, options },
+            _ => apply(number / 2 + random.random_range(0..4), number / 8, command),
         }
     };
-    let open = SessionCommand::Open { nonce: 7, client: 0, options: SessionOptions::default() };
-    log_of([open].into_iter().chain((0..160).map(draw)))
+    log_of([open()].into_iter().chain((0..160).map(draw)))
 }
 
 fn continues_from_each_commit<const BATCHES: bool>() {
@@ -221,35 +217,36 @@ fn a_restart_from_the_commit_of_any_batch_leads_to_the_same_sessions_replies_and
 #[test]
 fn a_command_that_comes_again_after_a_restart_gets_the_reply_of_its_rejected_commit() {
     let directory = tempfile::tempdir().unwrap();
-    let order = |command| once(7, Duration::MAX, command);
+    let order = |command| apply(1, 1, command);
     let last = Arc::new(Mutex::new(Committed::default()));
     let seen = Arc::clone(&last);
-    let log = log_of([order(Command::InsertOrphan)]);
+    let log = log_of([open(), order(Command::InsertOrphan)]);
     let on_commit = move |commit: &Committed, _| *seen.lock() = commit.clone();
     run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
     let mut machine = recovered::<false>(directory.path(), last.lock().clone(), Arc::new(|_, _| {})).0;
-    let again = machine.try_apply(LogIndex(2), &order(Command::Insert(1)).encode()).unwrap();
+    let again = machine.try_apply(LogIndex(3), &order(Command::Insert(1)).encode()).unwrap();
     assert_eq!(again, SessionResponse::Applied(Stored(None)));
 }
 
 #[test]
 fn a_batch_must_not_be_rejected() {
     let (directory, log) =
-        (tempfile::tempdir().unwrap(), log_of([once(7, Duration::MAX, Command::InsertOrphan)]));
+        (tempfile::tempdir().unwrap(), log_of([open(), apply(1, 1, Command::InsertOrphan)]));
     let error = run::<true>(directory.path(), Committed::default(), &log, |_, _| {}).err().unwrap();
     assert!(error.contains("only without `BATCH_COMMITS`"), "{error}");
 }
 
 #[test]
-fn the_metadata_of_a_commit_do_not_grow_with_the_number_of_keys() {
-    const KEYS: u64 = 5_000;
+fn the_metadata_of_a_commit_do_not_grow_with_the_table_of_sessions() {
+    const COMMANDS: u64 = 5_000;
     let directory = tempfile::tempdir().unwrap();
-    let log = log_of((0..KEYS).map(|key| once(key, Duration::MAX, Command::RollBack)));
+    let unacknowledged = (0..COMMANDS).map(|sequence| apply(sequence, 0, Command::RollBack));
+    let log = log_of([open()].into_iter().chain(unacknowledged));
     let written = Arc::new(Mutex::new(0));
     let total = Arc::clone(&written);
     let on_commit = move |commit: &Committed, key| *total.lock() += commit.metadata[&key].len() as u64;
     run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
-    // The complete table ends up with 80,000 bytes.
-    let per_command = *written.lock() / KEYS;
+    // The complete table ends up with more than 20,000 bytes.
+    let per_command = *written.lock() / COMMANDS;
     assert!(per_command < 300, "{per_command} bytes for each command");
 }

@@ -64,12 +64,14 @@ fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
     let expected = [Some(1), are_logged[1].then_some(2), are_logged[3].then_some(3)];
     assert_eq!(numbers(&server), Vec::from_iter(expected.into_iter().flatten()));
 
-    let once = || server.call_once("key", Command::Push(POISON));
-    once().unwrap_err();
-    let CallError::NotAccepted(refusal) = once().unwrap_err() else { panic!("it was not refused") };
+    let mut poisoned = server.call_async(Command::Push(POISON));
+    poisoned.wait(PATIENCE).unwrap_err();
+    let Err(CallError::NotAccepted(refusal)) = server.call(Command::Push(4)) else {
+        panic!("it was not refused")
+    };
     let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
     server.skip(index, &[]).wait(PATIENCE).unwrap();
-    assert_eq!(once(), Err(CallError::Skipped));
+    assert_eq!(poisoned.wait(PATIENCE), Err(CallError::Skipped));
 }
 
 #[test]

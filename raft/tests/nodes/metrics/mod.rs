@@ -228,7 +228,6 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
     let of_server = Page::parse(&server.metrics().render()).metrics;
     let is_of_server = |metric: &Metric| {
         [
-            "`quorate_key",
             "`quorate_session",
             "`quorate_group",
             "`quorate_comparisons",

@@ -88,7 +88,6 @@ const SESSION_COMMANDS: Variants = &[
     ("apply", CLIENT),
     ("keep alive", CLIENT),
     ("close", CLIENT),
-    ("once", CLIENT),
     ("set budget", ADMIN),
     ("pass time", SERVER),
 ];
@@ -114,12 +113,11 @@ fn propose(request: u8, command: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the commands of sessions that can carry `command`.
-fn carriers(command: Bytes) -> [SessionCommand; 3] {
-    let (session, lifetime) = (SessionId { index: LogIndex(1), nonce: 1 }, PATIENCE);
+fn carriers(command: Bytes) -> [SessionCommand; 2] {
+    let session = SessionId { index: LogIndex(1), nonce: 1 };
     [
         SessionCommand::Plain(command.clone()),
-        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command: command.clone() },
-        SessionCommand::Once { client: 1, lifetime, key: "key".into(), command },
+        SessionCommand::Apply { session, sequence: 1, first_outstanding: 1, command },
     ]
 }
 
@@ -160,7 +158,7 @@ impl Caller {
             self.try_all(SESSION_COMMANDS, at_least, |command| {
                 propose(outer, &[&[0x30 + command[0]][..], &[0; 16], &command[1..]].concat())
             });
-            for carrier in 0..3 {
+            for carrier in 0..2 {
                 self.try_all(SYSTEM_COMMANDS, at_least, |command| {
                     propose(outer, &carriers([&[0xd1, 1], command].concat().into())[carrier].encode())
                 });

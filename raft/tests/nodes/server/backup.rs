@@ -7,7 +7,7 @@ use std::sync::{
 
 use quorate::{Group, backup, client::Admin};
 
-use super::*;
+use super::{repeated::Repeated, *};
 
 fn group(server: &Server<Words>, name: &str, on: &[String]) -> Group<Words> {
     let builder = server.group(name).on(on).timeout(PATIENCE);
@@ -35,7 +35,7 @@ fn a_new_cluster_goes_on_with_a_backup() {
         assert_eq!(servers[2].call(add("main")).unwrap(), count);
         assert_eq!(orders[1].call(add("order")).unwrap(), count);
     }
-    assert_eq!(payments[1].call_once("invoice 7", add("payment")).unwrap(), 1);
+    let payment = Repeated::send(old, Some(secret()), payments[1].id().unwrap(), &add("payment"));
 
     let path = data.path().join("cluster.backup");
     servers[0].backup(&path).wait(PATIENCE).unwrap();
@@ -66,11 +66,8 @@ fn a_new_cluster_goes_on_with_a_backup() {
         let orders = group(server, "orders", &[]);
         assert_eq!(orders.read(words).unwrap(), [("order".to_owned(), 3)]);
         let payments = group(server, "payments", &[]);
-        assert_eq!(
-            payments.call_once("invoice 7", add("payment")).unwrap(),
-            1,
-            "it was done before the backup"
-        );
+        payment.expect_first_reply(&addresses[3..], payments.id().unwrap());
+        assert_eq!(payments.read(words).unwrap(), [("payment".to_owned(), 1)]);
     }
     assert_eq!(new[0].call(add("main")).unwrap(), 4);
     assert_eq!(servers[0].read(words).unwrap(), [("main".to_owned(), 3), ("too late".to_owned(), 1)]);

@@ -52,8 +52,7 @@ fn each_group_has_a_state_and_a_leader_of_its_own_and_survives_restarts() {
         let (orders, payments) = (start_group(&servers, "orders"), start_group(&servers, "payments"));
         assert_eq!(orders[0].call(add("a")).unwrap(), 3 * round - 2);
         assert_eq!(orders[1].call_async(add("a")).wait(PATIENCE).unwrap(), 3 * round - 1);
-        assert_eq!(orders[2].call_once(round.to_string(), add("a")).unwrap(), 3 * round);
-        assert_eq!(orders[0].call_once(round.to_string(), add("a")).unwrap(), 3 * round);
+        assert_eq!(orders[2].call(add("a")).unwrap(), 3 * round);
         assert_eq!(payments[0].call(add("a")).unwrap(), round);
         assert_eq!(orders[1].read(count("a")).unwrap(), 3 * round);
         assert_eq!(orders[2].read_async(count("a")).wait(PATIENCE).unwrap(), 3 * round);
@@ -86,8 +85,7 @@ fn a_group_can_be_used_where_it_has_no_replica_and_from_other_processes() {
     assert_eq!(replicas(&groups), [false, true, true, true]);
     let elsewhere = &groups[0];
     assert_eq!(elsewhere.call(add("a")).unwrap(), 1);
-    assert_eq!(elsewhere.call_once("key", add("a")).unwrap(), 2);
-    assert_eq!(groups[1].call_once("key", add("a")).unwrap(), 2);
+    assert_eq!(groups[1].call(add("a")).unwrap(), 2);
     assert_eq!(elsewhere.query(Command::Count("a".into())).unwrap(), 2);
     assert_eq!(elsewhere.read(count("a")).unwrap(), 2);
     assert_eq!(elsewhere.read_async(count("a")).wait(PATIENCE).unwrap(), 2);

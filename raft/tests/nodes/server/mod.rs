@@ -15,6 +15,7 @@ mod members;
 mod on_disk;
 mod recovery;
 mod rejoin;
+mod repeated;
 mod time;
 
 use std::{

@@ -5,12 +5,12 @@ mod reads;
 use std::{collections::BTreeMap, fs, io::Read};
 
 use quorate::{
-    Group, backup,
+    Group, GroupId, backup,
     recovery::{Plan, inspect},
     typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 
-use super::*;
+use super::{repeated::Repeated, *};
 
 /// [`Words`] in a file, which each sync replaces.
 struct Book {
@@ -103,7 +103,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
         builders.map(|builder| scope.spawn(|| start(builder))).map(|server| server.join().unwrap())
     });
     let groups = servers.each_ref().map(|server| group(server, "early"));
-    assert_eq!(servers[0].call_once("order 7", add("order")).unwrap(), 1);
+    let order = Repeated::send(&addresses, Some(secret()), GroupId::MAIN, &add("order"));
     for count in 1..=100 {
         assert_eq!(servers[0].call(add("word")).unwrap(), count);
         assert_eq!(groups[1].call(add("word")).unwrap(), count);
@@ -137,9 +137,9 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     assert_eq!(first.read(count).unwrap(), 100);
     assert_eq!(first.addresses().len(), 1, "only itself is in the directory of servers");
     let joined = start(builder(&path(0), &addresses[0]).join(&addresses[2]));
+    order.expect_first_reply(&[addresses[2].clone(), addresses[0].clone()], GroupId::MAIN);
     for server in [&first, &joined] {
         assert_eq!(server.read(count).unwrap(), 100);
-        assert_eq!(server.call_once("order 7", add("order")).unwrap(), 1, "it was done before the accident");
         // The server that has joined may have no replica of them yet.
         let count = || Command::Count("word".to_owned());
         assert_eq!(group(server, "early").call(count()).unwrap(), 100);
@@ -228,11 +228,11 @@ fn a_state_on_disk_is_synced_when_its_server_stops() {
     let start =
         || start(Server::open(data.path()).configure(|config| config.node.sync_state_after = Duration::MAX));
     let server = start();
-    assert_eq!(server.call_once("order 7", add("word")), Ok(1));
+    assert_eq!(server.call(add("word")), Ok(1));
     assert_eq!(synced(data.path()), None);
     server.stop().unwrap();
     assert_eq!(synced(data.path()), Some(1));
-    assert_eq!(start().call_once("order 7", add("word")), Ok(1));
+    assert_eq!(start().call(add("word")), Ok(2));
 }
 
 #[test]

@@ -134,20 +134,6 @@ fn a_timestamp_that_a_client_has_written_does_not_count() {
 }
 
 #[test]
-fn a_command_with_a_key_takes_effect_once_across_clients_and_restarts() {
-    let cluster = Cluster::start();
-    let pay = |session: &Session<_>, order| session.call_once(order, "increment", PATIENCE);
-    assert_eq!(pay(&cluster.open(cluster.leader()), "order 7"), Ok(1));
-    assert_eq!(pay(&cluster.open(cluster.follower()), "order 7"), Ok(1));
-    cluster.stop_all();
-    cluster.start_all();
-    let session = cluster.open(cluster.leader());
-    assert_eq!(pay(&session, "order 7"), Ok(1));
-    assert_eq!(pay(&session, "order 8"), Ok(2));
-    assert_eq!(session.call_once(vec![0; 257], "increment", PATIENCE), Err(SessionError::KeyTooLong));
-}
-
-#[test]
 fn a_response_is_kept_until_its_client_has_heard_it_and_no_longer() {
     let cluster = Cluster::start();
     let leader = cluster.leader();

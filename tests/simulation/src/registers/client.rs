@@ -17,8 +17,6 @@ const SHORT_SESSIONS: u64 = 3;
 const SHORT_LIFE: Duration = Duration::from_secs(4);
 /// If a session was used within this time and is not a short one, it must not have ended.
 const IN_USE: Duration = Duration::from_secs(60);
-/// How long the keys of clients without sessions are remembered. This is longer than any simulation.
-const KEY_LIFETIME: Duration = Duration::from_secs(86_400);
 /// How many of a thousand turns of a client with a session only keep the session alive, or end it.
 const KEEP_ALIVE: u32 = 30;
 const CLOSE: u32 = 10;
@@ -26,8 +24,7 @@ const CLOSE: u32 = 10;
 /// One client.
 pub(super) struct Client {
     number: u64,
-    /// Whether it uses sessions. Otherwise, every other command has a key, and commands without a key are only tried
-    /// once.
+    /// Whether it uses sessions. Otherwise, its commands are only tried once.
     has_sessions: bool,
     session: Option<SessionId>,
     /// When the session last answered, unless it is a short one.
@@ -114,10 +111,6 @@ impl Client {
         let command = match self.session {
             Some(session) => {
                 SessionCommand::Apply { session, sequence, first_outstanding: sequence, command }
-            }
-            None if sequence.is_multiple_of(2) => {
-                let key = Bytes::copy_from_slice(&author.to_le_bytes());
-                SessionCommand::Once { client: self.number, lifetime: KEY_LIFETIME, key, command }
             }
             None => SessionCommand::Plain(command),
         };

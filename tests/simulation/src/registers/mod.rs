@@ -1,4 +1,4 @@
-//! The library's own workload. Some clients change registers exactly once, with sessions or with keys, and others at
+//! The library's own workload. Some clients change registers exactly once, with sessions, and others at
 //! most once. All of them read with every consistency level.
 
 mod client;

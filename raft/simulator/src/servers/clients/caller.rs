@@ -44,9 +44,6 @@ pub(super) enum Step {
     Call,
     /// Sends a command that is refused until version 2 of the state has begun.
     CallV2,
-    CallOnce,
-    /// Sends the latest command with a key again, which may be that of another client.
-    RepeatKey,
     Query(Consistency),
     /// Sends a command, and a sequential query as soon as it is answered.
     ReadOwnWrite,
@@ -91,14 +88,6 @@ impl Caller {
         match step {
             Step::Call => self.send(Request::Call(Command::Append(number))),
             Step::CallV2 => self.send(Request::Call(Command::AppendV2(number))),
-            Step::CallOnce => {
-                self.context.lock().groups[self.group].history.last_keyed = Some(number);
-                self.send(Request::CallOnce(number))
-            }
-            Step::RepeatKey => {
-                let last = self.context.lock().groups[self.group].history.last_keyed;
-                self.send(Request::CallOnce(last.unwrap_or(number)))
-            }
             Step::Query(consistency) => self.send(Request::Query(consistency, Command::Get)),
             Step::ReadOwnWrite => {
                 self.execute(Step::Call).and_then(|_| self.execute(Step::Query(Consistency::Sequential)))
@@ -210,7 +199,7 @@ impl Caller {
         };
         self.trace(None, || describe(self.group, &request, None));
         let result = self.handle.send(request.clone(), self.timeout);
-        let is_command = matches!(request, Request::Call(_) | Request::CallOnce(_));
+        let is_command = matches!(request, Request::Call(_));
         let outcome = match &result {
             Ok(_) => "done",
             Err(error) if error.may_have_taken_effect() => "unknown",
@@ -240,7 +229,7 @@ impl Caller {
     fn on_error(&self, request: &Request, error: &CallError) {
         let mut shared = self.context.lock();
         match request {
-            Request::Call(_) | Request::CallOnce(_) if error.may_have_taken_effect() => {
+            Request::Call(_) if error.may_have_taken_effect() => {
                 shared.counts.count(Count::CommandsUnknown);
             }
             Request::Call(command) => {
@@ -283,7 +272,6 @@ impl Caller {
         }
         shared.counts.count(match request {
             Request::Call(_) => Count::Commands,
-            Request::CallOnce(_) => Count::CommandsWithKeys,
             Request::Query(Consistency::Local | Consistency::Sequential, _) => Count::ReadsLocal,
             Request::Query(Consistency::Lease, _) if self.context.plan.nodes.lease_reads => Count::ReadsLease,
             Request::Watch(_) | Request::WaitUntil(_) => Count::ChangesTold,
@@ -311,11 +299,6 @@ impl Caller {
                     let sample = TimeSample { time: view.time, sent: before.time, answered: now };
                     history.on_time_sample(sample)?;
                 }
-            }
-            Request::CallOnce(number) => {
-                // The reply may be that of an earlier call with the same key.
-                history.on_linearizable(view, 1)?;
-                history.on_acknowledged(*number, view)?;
             }
             _ => history.on_linearizable(view, before.latest)?,
         }

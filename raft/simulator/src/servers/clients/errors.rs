@@ -27,7 +27,7 @@ impl Caller {
         error: &CallError,
     ) -> Result<(), BrokenGuarantee> {
         // A command that has certainly had no effect is not sent again if the timeout may pass during that attempt.
-        let is_read = !matches!(request, Request::Call(_) | Request::CallOnce(_));
+        let is_read = !matches!(request, Request::Call(_));
         let is_premature = match error {
             CallError::TimedOut | CallError::WaitTimedOut => true,
             CallError::Unreachable(_) => is_read,

@@ -32,14 +32,12 @@ use crate::{
 };
 
 /// The steps of a probe. All other steps are drawn from these too.
-const STEPS: [Step; 10] = [
+const STEPS: [Step; 8] = [
     Step::Query(Consistency::Local),
     Step::Query(Consistency::Sequential),
     Step::Query(Consistency::Linearizable),
     Step::Query(Consistency::Lease),
     Step::Call,
-    Step::CallOnce,
-    Step::RepeatKey,
     Step::Read,
     Step::WaitUntil,
     Step::Watch,

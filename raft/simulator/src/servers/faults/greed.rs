@@ -41,8 +41,7 @@ const LATE_SESSIONS: u64 = 4;
 
 /// Checks what the guide says about the parts of the budget.
 pub(in crate::servers) fn check_budget(usage: SessionUsage) -> Result<(), BrokenGuarantee> {
-    let is_kept =
-        usage.session_bytes + usage.key_budget() <= usage.budget && usage.key_bytes <= usage.key_budget();
+    let is_kept = usage.session_bytes <= usage.budget / 8;
     ensure(is_kept, "the budget for sessions", || format!("{usage:?}"))
 }
 

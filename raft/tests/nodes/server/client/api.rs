@@ -74,14 +74,10 @@ fn count_in(word: &'static str) -> impl Fn(&Words) -> Option<u64> + Send + Sync 
 fn writes_take_effect_once(group: &Group<Words>) {
     assert_eq!(group.call(add("write")), Ok(1));
     assert_eq!(block_on(group.call_async(add("write"))), Ok(2));
-    assert_eq!(group.call_once("key", add("write")), Ok(3));
-    assert_eq!(block_on(group.clone().call_once_async("key", add("write"))), Ok(3));
     let calls: Vec<_> = (0..100).map(|_| group.call_async(add("write"))).collect();
     let mut counts: Vec<_> = calls.into_iter().map(|mut call| call.wait(PATIENCE).unwrap()).collect();
     counts.sort_unstable();
-    assert_eq!(counts, Vec::from_iter(4..=103));
-    group.set_session_budget(1).unwrap();
-    assert!(matches!(group.call_once("another key", add("write")), Err(CallError::Key(_))));
+    assert_eq!(counts, Vec::from_iter(3..=102));
 }
 
 fn reads_see_the_writes_before_them(group: &Group<Words>) {

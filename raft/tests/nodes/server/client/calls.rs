@@ -1,6 +1,6 @@
 //! Tests [`Client`], with which programs use a cluster without running a server.
 
-use std::{env, io::Read as _, net::TcpListener, process};
+use std::{io::Read as _, net::TcpListener};
 
 use quorate::{
     Consistency::{Linearizable, Local, Sequential},
@@ -143,72 +143,11 @@ fn a_client_leaves_a_server_that_has_fallen_silent() {
 }
 
 #[test]
-fn a_key_of_ones_own_works_across_clients_and_restarts() {
-    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let start = || {
-        let often = |config: &mut quorate::server::ServerConfig| config.node.compact_after_bytes = 1_000;
-        server(data.path(), &address).configure(often).start(Words::default()).unwrap()
-    };
-    let mut running = start();
-    for _ in 0..2 {
-        assert_eq!(client([address.clone()]).call_once("order 17", add("a")).unwrap(), 1);
-        assert_eq!(running.call_once("order 17", add("a")).unwrap(), 1);
-        // The server restores the key from a snapshot when it starts again.
-        wait_until("there is a snapshot", || {
-            running.call(add("b")).unwrap();
-            running.status().counters.snapshots_made > 0
-        });
-        running.stop().unwrap();
-        running = start();
-    }
-    assert_eq!(running.call_once("order 18", add("a")).unwrap(), 2);
-}
-
-/// The name of the next test, which starts itself in another process, and the variable that tells it where the server is.
-const KEY_TEST: &str = "server::client::calls::a_key_of_ones_own_works_across_processes";
-const ADDRESS: &str = "QUORATE_TEST_ADDRESS";
-
-#[test]
-fn a_key_of_ones_own_works_across_processes() {
-    if let Ok(address) = env::var(ADDRESS) {
-        assert_eq!(client([address]).call_once("order 17", add("a")).unwrap(), 1);
-        return;
-    }
-    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let server = server(data.path(), &address).start(Words::default()).unwrap();
-    for _ in 0..2 {
-        let mut other = process::Command::new(env::current_exe().unwrap());
-        let output = other.args([KEY_TEST, "--exact"]).env(ADDRESS, &address).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains("1 passed"),
-            "the other process has run this test"
-        );
-    }
-    assert_eq!(server.call(add("a")).unwrap(), 2);
-}
-
-#[test]
-fn a_call_whose_key_was_forgotten_is_a_new_one() {
-    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let _server = server(data.path(), &address).start(Words::default()).unwrap();
-    let client = client([address]).with_key_lifetime(Duration::from_secs(2));
-    // A call with a key waits at most for half of the key's lifetime.
-    let call = || client.call_once("order 17", add("a"));
-    let mut first = None;
-    wait_until("the command is applied", || {
-        first = call().ok();
-        first.is_some()
-    });
-    wait_until("the key is forgotten", || call().ok() > first);
-}
-
-#[test]
 fn a_client_gives_up_in_time_and_says_whether_the_command_may_still_happen() {
     let [address] = free_addresses::<1>();
     let nobody = Client::<Words>::builder([address.clone()]).timeout(Duration::from_millis(200)).connect();
-    let calls: [&dyn Fn() -> Result<u64, CallError>; 3] =
-        [&|| nobody.call(add("a")), &|| nobody.call_once("key", add("a")), &|| nobody.query(add("a"))];
+    let calls: [&dyn Fn() -> Result<u64, CallError>; 2] =
+        [&|| nobody.call(add("a")), &|| nobody.query(add("a"))];
     for call in calls {
         // On a busy machine, the last attempt may still be under way at the deadline.
         wait_until("the client knows that nobody is there", || {

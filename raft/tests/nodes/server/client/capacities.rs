@@ -1,12 +1,8 @@
 //! Tests that ordinary use reaches no hidden limit.
 
-use quorate::{
-    sessions::{SessionError, SessionOptions},
-    typed::CallError,
-};
+use quorate::sessions::SessionOptions;
 
 use super::*;
-use crate::log::Log;
 
 fn window() -> u64 {
     SessionOptions::default().window
@@ -68,36 +64,6 @@ fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
     let mut replies: Vec<_> = kept.iter_mut().map(|call| call.wait(PATIENCE).unwrap()).collect();
     replies.sort_unstable();
     assert!(replies.into_iter().eq(1..=2 * window()), "each command has taken effect once");
-}
-
-#[test]
-fn the_budget_of_keys_warns_early_and_is_raised_while_the_server_runs() {
-    let (data, log) = (tempfile::tempdir().unwrap(), Log::default());
-    let start = || {
-        let server = Server::open(data.path()).logger(log.logger()).timeout(PATIENCE);
-        server.start(Words::default()).unwrap().with_timeout(PATIENCE)
-    };
-    let pay = |server: &Server<Words>, order: u8| server.call_once([order], add("paid"));
-    let server = start();
-    // Each of these keys is charged 385 bytes, and the keys get seven eighths of the budget.
-    server.set_session_budget(4 * 385 / 7 * 8).unwrap();
-    (1..=3).for_each(|order| assert_eq!(pay(&server, order), Ok(order.into())));
-    wait_until("the server warns", || log.count("uses 75 % of the budget") > 0);
-    wait_until("the status warns", || server.status().to_string().contains("75 % of the budget"));
-    wait_until("the metrics show the keys", || {
-        let metrics = server.metrics().render();
-        let value = |name| metrics.lines().find(|line| line.starts_with(name))?.split(' ').next_back();
-        (value("quorate_keys"), value("quorate_key_bytes")) == (Some("3"), Some("1155"))
-    });
-
-    assert_eq!(pay(&server, 4), Ok(4));
-    server.stop().unwrap();
-    let server = start();
-    assert_eq!(pay(&server, 5), Err(CallError::Key(SessionError::TooManyKeys)));
-    assert_eq!(pay(&server, 1), Ok(1));
-    server.set_session_budget(1 << 20).unwrap();
-    assert_eq!(pay(&server, 5), Ok(5));
-    wait_until("the warning has ended", || !server.status().to_string().contains("keys"));
 }
 
 #[test]

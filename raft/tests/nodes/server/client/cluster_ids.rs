@@ -56,7 +56,6 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
     // Most of these open their first connection only now.
     let results = [
         client.call(add("c")),
-        client.call_once("key", add("c")),
         client.query(count("b")),
         client.with_consistency(Sequential).query(count("b")),
         client.watch(count("b"), &0),
@@ -167,7 +166,7 @@ fn a_client_that_has_seen_the_successor_leaves_its_open_connections_to_the_prede
     assert_eq!(client.with_consistency(Sequential).query(count("new")), Ok(1));
 
     old.call(add("a")).unwrap();
-    assert_eq!(client.call_once("key", add("b")), Ok(1));
+    assert_eq!(client.call(add("b")), Ok(1));
     assert_eq!(
         (old.read(|words| words.0.contains_key("b")), new.read(|words| words.0["b"])),
         (Ok(false), Ok(1))

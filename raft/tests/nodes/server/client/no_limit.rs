@@ -30,28 +30,25 @@ fn servers_groups_clients_and_admins_work_without_limits() {
     let (data, [first, second]) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let start = |builder: ServerBuilder<Words>| {
         let server = builder.timeout(MAX).configure(without_limits).start(Words::default()).unwrap();
-        server.with_timeout(MAX).with_key_lifetime(MAX)
+        server.with_timeout(MAX)
     };
     let one = start(server(data.path(), &first));
-    assert_eq!((one.call(add("a")), one.call_once("1", add("a"))), (Ok(1), Ok(2)));
+    assert_eq!((one.call(add("a")), one.call(add("a"))), (Ok(1), Ok(2)));
     assert_eq!(one.call_async(add("a")).wait(MAX), Ok(3));
     assert_eq!((one.read(|_| 1), one.read_async(|_| 1).wait(MAX)), (Ok(1), Ok(1)));
     assert_eq!((one.wait_until(|_| Some(1)), one.wait_until_async(|_| Some(1)).wait(MAX)), (Ok(1), Ok(1)));
-    assert_eq!(one.call_once("1", add("a")), Ok(2));
 
     let two = start(server(data.path(), &second).join(&first));
-    for (server, key) in [(&one, "1"), (&two, "2")] {
+    for server in [&one, &two] {
         let group = server.group("orders").on([&first]).timeout(MAX).start(Words::default()).unwrap();
-        let group = group.with_timeout(MAX).with_key_lifetime(MAX);
-        group.call(add("a")).unwrap();
-        let added = group.call_once(key, add("a"));
+        let group = group.with_timeout(MAX);
+        let added = group.call(add("a"));
         assert_eq!([group.query(count()), group.watch(count(), &0)], [added.clone(), added]);
         assert_eq!((group.read(|_| 1), group.wait_until(|_| Some(1))), (Ok(1), Ok(1)));
     }
 
-    let client =
-        Client::<Words>::builder([&first]).secret(secret()).timeout(MAX).connect().with_key_lifetime(MAX);
-    assert_eq!((client.call(add("a")), client.call_once("2", add("a"))), (Ok(4), Ok(5)));
+    let client = Client::<Words>::builder([&first]).secret(secret()).timeout(MAX).connect();
+    assert_eq!((client.call(add("a")), client.call(add("a"))), (Ok(4), Ok(5)));
     let reads = [
         client.query(count()),
         client.with_consistency(Sequential).query(count()),
@@ -104,11 +101,10 @@ fn nodes_and_sessions_work_without_limits() {
     let machine = Sessions::new(Typed::<Words>::default());
     let node = Node::start(Config::new(id, 1), options, machine, storage, transport, logger).unwrap();
     let options = SessionOptions { timeout: MAX, ..SessionOptions::default() };
-    let session = Session::open(node.handle(), options, MAX).unwrap().with_key_lifetime(MAX);
+    let session = Session::open(node.handle(), options, MAX).unwrap();
     let command = || typed::encode(&add("a")).unwrap();
     assert_eq!(session.call(command(), MAX).unwrap().0, 1);
     assert_eq!(session.propose(command()).wait(MAX).unwrap().0, 2);
-    (0..2).for_each(|_| assert_eq!(session.call_once("key", command(), MAX).unwrap().0, 3));
     session.close(MAX).unwrap();
     node.stop().unwrap();
 }

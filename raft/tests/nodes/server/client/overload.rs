@@ -221,7 +221,7 @@ fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
 #[test]
 fn h16_a_connection_that_invents_clients_has_only_one_share_of_the_session_budget() {
     let setup = Setup::new(Costly::default(), |_| {});
-    // This is enough for 32 sessions, and for 148 keys.
+    // This is enough for 32 sessions.
     setup.server.set_session_budget(64 << 10).unwrap();
     let [mut modest, mut greedy] =
         [(); 2].map(|()| RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap());
@@ -233,21 +233,12 @@ fn h16_a_connection_that_invents_clients_has_only_one_share_of_the_session_budge
         format!("{:?}", connection.receive().unwrap().1)
     };
     let open = |client| SessionCommand::Open { nonce: 0, client, options: SessionOptions::default() };
-    let once = |client: u64| SessionCommand::Once {
-        client,
-        lifetime: Duration::MAX,
-        key: client.to_string().into(),
-        command: quorate::typed::encode(&Cost::FREE).unwrap(),
-    };
     let opened = propose(&mut modest, open(0));
     let index = opened.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap();
 
     (1..50).for_each(|client| assert!(propose(&mut greedy, open(client)).contains("Opened")));
     let keep_alive = SessionCommand::KeepAlive(SessionId { index: LogIndex(index), nonce: 0 });
     assert!(propose(&mut modest, keep_alive).contains("KeptAlive"));
-
-    assert!((1..200).any(|client| propose(&mut greedy, once(client)).contains("as many keys as")));
-    assert!(propose(&mut modest, once(0)).contains("Applied(Applied"));
 }
 
 #[test]

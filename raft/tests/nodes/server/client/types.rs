@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use quorate::{runtime::RefusalReason, typed::CallError};
+use quorate::{GroupId, runtime::RefusalReason, typed::CallError};
 use serde_json::{Value, json};
 
-use super::*;
+use super::{repeated::Repeated, *};
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 struct Bank {
@@ -139,6 +139,14 @@ impl Site {
     fn client<R: State>(&self) -> Client<R> {
         Client::<R>::builder([&self.address]).timeout(PATIENCE).connect()
     }
+
+    fn send(&self, order: &Order) -> Repeated {
+        Repeated::send(std::slice::from_ref(&self.address), None, GroupId::MAIN, order)
+    }
+
+    fn send_again(&self, order: &Repeated) {
+        order.expect_first_reply(std::slice::from_ref(&self.address), GroupId::MAIN);
+    }
 }
 
 /// Sends commands until two more snapshots were made or have failed. So one of them has begun after this call.
@@ -249,33 +257,27 @@ fn commands_and_stored_replies_are_preserved_or_refused() {
     let login = |data| Reply::Event(Event::Login { from: [10, 0, 0, 1].into(), details: Details { data } });
     let nested = [None, Some(None), Some(Some(()))].map(Reply::Nested);
     let events = [None, Some(Value::Null), Some(json!({ "a": [1, -2.5, null] }))].map(login);
-    let echo_all = |client: &Client<Bank>| {
-        for reply in nested.iter().chain(&events) {
-            assert_eq!(
-                client.call_once(format!("{reply:?}"), Order::Echo(reply.clone())).as_ref(),
-                Ok(reply)
-            );
-        }
+    let echo = |reply: &Reply| {
+        assert_eq!(client.call(Order::Echo(reply.clone())).as_ref(), Ok(reply));
+        site.send(&Order::Echo(reply.clone()))
     };
-    echo_all(&client);
+    let stored: Vec<_> = nested.iter().chain(&events).map(echo).collect();
     let refused = client.call(Order::Echo(Reply::Ambiguous(Number::Long(1))));
     assert!(matches!(refused, Err(CallError::Encoding(_))), "{refused:?}");
 
     wait_for_snapshots(&server);
     server.stop().unwrap();
     let _server = site.start("data");
-    echo_all(&site.client());
+    stored.iter().for_each(|order| site.send_again(order));
 }
 
 #[test]
 fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
     let site = Site::new();
     let server = site.start("data");
-    let tip = |client: Client<Bank>| {
-        let error = client.call_once("tip", Order::Tip).unwrap_err();
-        assert!(error.to_string().contains("was applied") && error.may_have_taken_effect(), "{error}");
-    };
-    tip(site.client());
+    let error = site.client::<Bank>().call(Order::Tip).unwrap_err();
+    assert!(error.to_string().contains("was applied") && error.may_have_taken_effect(), "{error}");
+    let second = site.send(&Order::Tip);
     let looked = site.client::<Bank>().query(Order::Tip);
     assert!(matches!(looked, Err(CallError::ReadFailed(_))), "{looked:?}");
 
@@ -283,6 +285,6 @@ fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
     assert_eq!(server.status().counters.snapshots_failed, 0);
     server.stop().unwrap();
     let server = site.start("data");
-    tip(site.client());
-    assert_eq!(accounts(&server)[0], (0, 1), "it was applied once");
+    site.send_again(&second);
+    assert_eq!(accounts(&server)[0], (0, 2), "each tip was applied once");
 }

@@ -123,7 +123,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::ProgramsInstalled,
         ],
     };
-    [&[Count::ClustersCreated, Count::Commands, Count::CommandsWithKeys, Count::Comparisons], own].concat()
+    [&[Count::ClustersCreated, Count::Commands, Count::Comparisons], own].concat()
 }
 
 /// Returns the plan of a profile for this seed.
