@@ -44,7 +44,6 @@ class Client:
                 raise Error(f"{address!r} is not an address: write it as host:port")
         self.connection = None
         self.cluster = 0
-        self.client_id = secrets.randbits(64)
         self.session = None
         self.sequence = 0
         # Whether an attempt of the current request may have taken effect without a response.
@@ -94,7 +93,7 @@ class Client:
         self._disconnect()
 
     def _open_session(self, deadline):
-        fields = numbers(secrets.randbits(64), self.client_id, SESSION_TIMEOUT_MS, WINDOW)
+        fields = numbers(secrets.randbits(64), SESSION_TIMEOUT_MS, WINDOW)
         response = self._request(proposal(OPEN_SESSION, fields), APPLIED, deadline)
         if (result := response.number()) != SESSION_OPENED:
             raise Error(f"cannot open a session: result {result}")

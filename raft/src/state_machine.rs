@@ -144,7 +144,7 @@ pub trait StateMachine: Send + 'static {
         command
     }
 
-    /// Returns how much of their budget the [sessions](crate::sessions) use, if there are any. The node calls this
+    /// Returns what the [sessions](crate::sessions) store, if there are any. The node calls this
     /// after each batch of commands, for its status.
     fn session_usage(&self) -> Option<SessionUsage> {
         None
@@ -325,16 +325,14 @@ impl Timestamp {
     }
 }
 
-/// How much of [the budget](crate::sessions#the-budget) the sessions of a group use.
+/// How much of [their limits](crate::sessions#limits) the sessions of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SessionUsage {
-    /// The budget, in bytes.
-    pub budget: u64,
     /// The number of open sessions.
     pub sessions: u64,
-    /// The bytes that they use, with their responses.
-    pub session_bytes: u64,
+    /// The bytes that their stored responses count as.
+    pub response_bytes: u64,
     /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
     pub evictions: u64,
 }

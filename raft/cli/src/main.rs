@@ -76,9 +76,6 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
         Command::BalanceLeaders { connection, waiting } => {
             operations::balance_leaders(&connection.admin()?, &waiting, output)
         }
-        Command::SessionBudget { connection, size, group } => {
-            operations::set_session_budget(&connection.admin()?, group.as_deref(), size, output)
-        }
         Command::Verify { connection, group, json } => {
             verify::run(&connection.admin()?, group.as_deref(), json, output)
         }

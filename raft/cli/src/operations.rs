@@ -1,11 +1,10 @@
-//! `quorate add`, `remove`, `replace`, `promote`, `demote`, `transfer`, `balance-leaders` and `session-budget`.
+//! `quorate add`, `remove`, `replace`, `promote`, `demote`, `transfer` and `balance-leaders`.
 
 use quorate::client::Admin;
 
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    terminal::table::bytes,
     terminal::{confirm::Confirmation, output::Output, progress::Spinner},
 };
 
@@ -122,17 +121,6 @@ pub(crate) fn transfer(
 pub(crate) fn balance_leaders(admin: &Admin, waiting: &Spinner, output: &mut Output) -> Result<(), Failure> {
     waiting.for_end_of(admin.balance_leaders(), "distributing the leaders of the groups", || None)?;
     output.line("all servers lead about the same number of groups")
-}
-
-pub(crate) fn set_session_budget(
-    admin: &Admin,
-    group: Option<&str>,
-    size: u64,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    admin.set_session_budget(group, size)?;
-    let subject = group.map_or_else(|| "the cluster".to_owned(), |group| format!("the group {group}"));
-    output.line(format_args!("{subject} uses up to {} for sessions", bytes(size)))
 }
 
 /// Describes what the leader is doing with a new server.

@@ -11,15 +11,6 @@ use crate::{
     terminal::{confirm::Confirmation, progress::Spinner},
 };
 
-/// Parses a number of bytes. It needs a unit, so that a number of keys or of megabytes is not mistaken for it.
-fn size(text: &str) -> Result<u64, String> {
-    let with_unit = |(unit, shift): (&str, u32)| {
-        text.strip_suffix(unit)?.trim_end().parse::<u64>().ok()?.checked_mul(1 << shift)
-    };
-    let bytes = [("KiB", 10), ("MiB", 20), ("GiB", 30)].into_iter().find_map(with_unit);
-    bytes.filter(|bytes| *bytes > 0).ok_or_else(|| "give a number above 0 with KiB, MiB or GiB".to_owned())
-}
-
 /// Manages a cluster of Quorate servers
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, long_about = None, after_help = EXIT_CODES, max_term_width = 120)]
@@ -151,17 +142,6 @@ pub(crate) enum Command {
     BalanceLeaders {
         #[command(flatten)]
         waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Set how much memory the sessions of clients and their replies may use
-    SessionBudget {
-        /// The budget, such as 512MiB (the default) or 2GiB
-        #[arg(value_parser = size)]
-        size: u64,
-        /// Set the budget of this group instead
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
         #[command(flatten)]
         connection: Connection,
     },

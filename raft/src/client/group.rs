@@ -45,8 +45,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for each read. That
 /// is fine for small states and for tools. For a command, the server sends only the reply.
 ///
-/// The methods that administer a group, such as [`transfer`](Self::transfer), [`begin_epoch`](Self::begin_epoch) and
-/// [`set_session_budget`](Self::set_session_budget), need the [role](crate::guide::security#roles) of an admin.
+/// The methods that administer a group, such as [`transfer`](Self::transfer) and [`begin_epoch`](Self::begin_epoch),
+/// need the [role](crate::guide::security#roles) of an admin.
 ///
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
 /// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
@@ -304,17 +304,6 @@ impl<S: State> Group<S> {
         Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             reader.wait_until::<S, T>(check).await
         })
-    }
-
-    /// Sets how many bytes the group may use for the sessions of all clients,
-    /// and their replies. Default: 512 MiB. See [the guide](crate::guide::limits#the-session-budget).
-    ///
-    /// # Errors
-    /// The same as [`call`](Self::call). It is safe to call this again.
-    pub fn set_session_budget(&self, bytes: u64) -> Result<(), CallError> {
-        self.session
-            .set_session_budget(bytes, self.timeout)
-            .map_err(|error| write::error_of(error, &self.route))
     }
 
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group

@@ -62,7 +62,7 @@ impl<T> Progress<T, CallError> for Write<T> {
 }
 
 /// Converts an error of a session into a [`CallError`].
-pub(super) fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
+fn error_of(error: SessionError, route: &GroupRoute) -> CallError {
     match error {
         SessionError::TimedOut => CallError::TimedOut,
         SessionError::Refused(refusal) => route.error_of(refusal, Preference::Leader),

@@ -76,7 +76,6 @@ fn of_session_command(command: &Bytes) -> Option<Role> {
         SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
         // A client cannot use the session of another, because the id contains 64 random bits that it cannot guess.
         SessionCommand::Open { .. } | SessionCommand::KeepAlive(_) | SessionCommand::Close(_) => Client,
-        SessionCommand::SetBudget(_) => Admin,
         SessionCommand::PassTime => Server,
     })
 }

@@ -16,8 +16,7 @@ use super::{
 use crate::{
     env::{Instant, net::Event},
     health::{self, raise},
-    protocol::{self, GroupRequest, NOTICE_ID, Reason, Request, Response},
-    sessions::SessionCommand,
+    protocol::{self, NOTICE_ID, Reason, Request, Response},
     transport::tcp::{
         ClientConnection, Codec, Role, Socket,
         frame::{self, FrameError, Kind},
@@ -58,8 +57,6 @@ pub(super) struct Connection {
     codec: Box<dyn Codec>,
     /// The role that the client has proved.
     pub(super) role: Role,
-    /// The client that is charged for the sessions of this connection: see [`SessionCommand::bind_client`].
-    client: Option<u64>,
     /// Whether there may be something to read.
     is_readable: bool,
     /// Whether the client has closed its side of the connection. Bytes may still be left to read.
@@ -123,7 +120,6 @@ impl Connection {
             socket,
             codec,
             role,
-            client: None,
             is_readable: true,
             is_ending: false,
             has_ended: false,
@@ -293,17 +289,13 @@ impl Connection {
     }
 
     /// Passes a request to the service, if the role of the client allows it.
-    fn serve(&mut self, mut request: Request, shared: &Shared) -> Serving {
+    fn serve(&mut self, request: Request, shared: &Shared) -> Serving {
         self.follows_members |= matches!(request, Request::Group { .. });
         if let Some(refusal) = request.refusal_for(self.role) {
             if let Response::Refused { reason: Reason::Forbidden { needs }, .. } = refusal {
                 self.report_forbidden(needs, shared);
             }
             return Serving::Ready(refusal);
-        }
-        // A server that forwards requests has bound each of them to the client of its own connection.
-        if let Request::Group { request: GroupRequest::Propose(command), .. } = &mut request {
-            SessionCommand::bind_client(command, &mut self.client);
         }
         shared.service.serve(request)
     }

@@ -361,6 +361,24 @@ mod tests {
         assert_eq!(end(&[unknown, EXPIRED]), (Err(SessionError::InDoubt), true, 0));
     }
 
+    #[test]
+    fn a_command_whose_session_has_expired_is_sent_again_however_long_that_attempt_took() {
+        let (timeout, has_expired) = (Duration::from_secs(4), Cell::new(false));
+        let propose = || {
+            let (completion, ticket) = Completion::ticket();
+            if has_expired.replace(true) {
+                completion.complete(APPLIED);
+            } else {
+                std::thread::spawn(move || {
+                    std::thread::sleep(timeout / 20 * 11);
+                    completion.complete(EXPIRED);
+                });
+            }
+            ticket
+        };
+        assert_eq!(Attempts::begin(propose, 1).wait(timeout), Ok(SessionResponse::Applied(7)));
+    }
+
     /// A scripted command whose route reports a leader with this ticket.
     impl Repeatable<u64> for (Scripted, Cell<Option<Ticket<()>>>) {
         fn propose(&self) -> Ticket<SessionResponse<u64>> {

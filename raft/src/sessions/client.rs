@@ -94,21 +94,6 @@ impl<S: StateMachine<Response: StoredResponse>> Session<S> {
         self.propose(command).wait(timeout)
     }
 
-    /// Sets [the budget](super#the-budget) for all sessions and stored responses, in bytes. Default: 512 MiB. Waits
-    /// for the answer at most for `timeout`.
-    ///
-    /// The budget is part of the replicated state, so it applies to all clients and survives restarts.
-    /// [The guide](crate::guide::limits#the-session-budget) shows how
-    /// to choose it.
-    ///
-    /// # Errors
-    /// [`SessionError`] if there was no answer. It is safe to call this again.
-    pub fn set_session_budget(&self, bytes: u64, timeout: Duration) -> Result<(), SessionError> {
-        let response =
-            IdempotentCommand::begin(&self.shared, SessionCommand::SetBudget(bytes)).wait(timeout)?;
-        if matches!(response, SessionResponse::Done) { Ok(()) } else { Err(SessionError::NotUnderstood) }
-    }
-
     /// Closes the session in the cluster, so that the nodes need not keep it until its timeout. Waits for the answer at
     /// most for `timeout`. A later command opens another session.
     ///

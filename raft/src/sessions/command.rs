@@ -1,6 +1,6 @@
 //! The commands that clients of sessions put into the log, and their encoding.
 
-use std::{fmt, mem, time::Duration};
+use std::{fmt, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -75,12 +75,11 @@ impl Default for SessionOptions {
 /// | first byte | after the timestamp |
 /// |---|---|
 /// | `0x30` plain | the command |
-/// | `0x31` open | nonce, client, timeout in ms, window |
+/// | `0x31` open | nonce, timeout in ms, window |
 /// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
 /// | `0x33` keep alive | session |
 /// | `0x34` close | session |
-/// | `0x35` set budget | the number of bytes |
-/// | `0x36` pass time | nothing |
+/// | `0x35` pass time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -90,10 +89,6 @@ pub enum SessionCommand {
     Open {
         /// A new random number, which becomes [part of the id](SessionId::nonce).
         nonce: u64,
-        /// The client that is charged for the session in [the budget](super#the-budget). A [`Session`](super::Session)
-        /// uses one random number for its whole process. A [`Server`](crate::Server) replaces it with the first one that it
-        /// has received on the same connection.
-        client: u64,
         /// The options of the session.
         options: SessionOptions,
     },
@@ -114,9 +109,6 @@ pub enum SessionCommand {
     KeepAlive(SessionId),
     /// Closes a session before its timeout.
     Close(SessionId),
-    /// Sets the budget for sessions and their responses, in bytes. See
-    /// [`Session::set_session_budget`](super::Session::set_session_budget).
-    SetBudget(u64),
     /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
     PassTime,
 }
@@ -126,8 +118,7 @@ const OPEN: u8 = 0x31;
 const APPLY: u8 = 0x32;
 const KEEP_ALIVE: u8 = 0x33;
 const CLOSE: u8 = 0x34;
-const SET_BUDGET: u8 = 0x35;
-const PASS_TIME: u8 = 0x36;
+const PASS_TIME: u8 = 0x35;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
 const TIMESTAMP_BYTES: usize = 16;
@@ -140,9 +131,7 @@ impl SessionCommand {
     pub(crate) fn payload(&self) -> Option<&Bytes> {
         match self {
             Self::Plain(command) | Self::Apply { command, .. } => Some(command),
-            Self::Open { .. } | Self::KeepAlive(_) | Self::Close(_) | Self::SetBudget(_) | Self::PassTime => {
-                None
-            }
+            Self::Open { .. } | Self::KeepAlive(_) | Self::Close(_) | Self::PassTime => None,
         }
     }
 
@@ -151,29 +140,13 @@ impl SessionCommand {
         bytes.strip_prefix(&[PLAIN])?.get(TIMESTAMP_BYTES..)
     }
 
-    /// Charges an encoded command to the client `bound`, or sets `bound` if this is the first command that names a client.
-    ///
-    /// A server does this for each connection. Otherwise a connection could invent any number of clients, and would get a
-    /// share of the budget for each of them.
-    pub(crate) fn bind_client(bytes: &mut Bytes, bound: &mut Option<u64>) {
-        if matches!(bytes.first(), Some(&OPEN))
-            && let Ok(mut command) = Self::decode(bytes)
-            && let Self::Open { client, .. } = &mut command
-        {
-            let bound = *bound.get_or_insert(*client);
-            if mem::replace(client, bound) != bound {
-                *bytes = command.encode();
-            }
-        }
-    }
-
     /// Encodes the command, with an empty timestamp.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Plain(command) => encode(PLAIN, &[], command),
-            Self::Open { nonce, client, options } => {
-                let numbers = [*nonce, *client, milliseconds(options.timeout), options.window];
+            Self::Open { nonce, options } => {
+                let numbers = [*nonce, milliseconds(options.timeout), options.window];
                 encode(OPEN, &numbers, b"")
             }
             Self::Apply { session, sequence, first_outstanding, command } => {
@@ -184,7 +157,6 @@ impl SessionCommand {
             }
             Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b""),
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
-            Self::SetBudget(bytes) => encode(SET_BUDGET, &[*bytes], b""),
             Self::PassTime => encode(PASS_TIME, &[], b""),
         }
     }
@@ -215,9 +187,9 @@ impl SessionCommand {
         Ok(match kind {
             PLAIN => Self::Plain(reader.rest()),
             OPEN => {
-                let (nonce, client) = (reader.number()?, reader.number()?);
+                let nonce = reader.number()?;
                 let (timeout, window) = (Duration::from_millis(reader.number()?), reader.number()?);
-                Self::Open { nonce, client, options: SessionOptions { timeout, window } }
+                Self::Open { nonce, options: SessionOptions { timeout, window } }
             }
             APPLY => {
                 let (session, sequence, behind) = (reader.session()?, reader.number()?, reader.number()?);
@@ -226,7 +198,6 @@ impl SessionCommand {
             }
             KEEP_ALIVE => Self::KeepAlive(reader.session()?),
             CLOSE => Self::Close(reader.session()?),
-            SET_BUDGET => Self::SetBudget(reader.number()?),
             PASS_TIME => Self::PassTime,
             _ => return Err(FormatError::UnknownFormat(kind)),
         })
@@ -272,9 +243,9 @@ mod tests {
         let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
         let command = || Bytes::from("do");
         // 300 is 44 + 2 · 128.
-        let commands: [(SessionCommand, u8, &[u8]); 7] = [
+        let commands: [(SessionCommand, u8, &[u8]); 6] = [
             (SessionCommand::Plain(command()), 0x30, b"do"),
-            (SessionCommand::Open { nonce: 9, client: 3, options }, 0x31, &[9, 3, 1, 2]),
+            (SessionCommand::Open { nonce: 9, options }, 0x31, &[9, 1, 2]),
             (
                 SessionCommand::Apply {
                     session: SESSION,
@@ -287,8 +258,7 @@ mod tests {
             ),
             (SessionCommand::KeepAlive(SESSION), 0x33, &[128 + 44, 2, 9]),
             (SessionCommand::Close(SESSION), 0x34, &[128 + 44, 2, 9]),
-            (SessionCommand::SetBudget(300), 0x35, &[128 + 44, 2]),
-            (SessionCommand::PassTime, 0x36, &[]),
+            (SessionCommand::PassTime, 0x35, &[]),
         ];
         let timestamp = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         for (command, first, fields) in commands {
@@ -334,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_a_command_or_an_error(kind in 0x2fu8..0x39, tail in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_are_a_command_or_an_error(kind in 0x2fu8..0x37, tail in prop::collection::vec(any::<u8>(), 0..60)) {
             let bytes = Bytes::from([&[kind][..], &tail].concat());
             if let Ok(command) = SessionCommand::decode(&bytes) {
                 prop_assert_eq!(SessionCommand::decode(&command.encode()), Ok(command));

@@ -26,7 +26,7 @@ pub enum SessionError {
     #[error("{0}; an earlier attempt may have been applied")]
     RefusedInDoubt(Refusal),
     /// The command **was applied**, but its response was lost on the way. The nodes no longer have it, because they must
-    /// stay within [the budget](super#the-budget).
+    /// stay within [their limit](super#limits).
     #[error("{}", super::SessionRefusal::ResponseDiscarded)]
     ResponseDiscarded,
     /// The nodes do not know this kind of command.

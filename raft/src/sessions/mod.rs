@@ -88,7 +88,7 @@
 //! A session ends on all nodes at the same entry of the log. There are three reasons:
 //!
 //! - No command of the session has come for its [timeout](SessionOptions::timeout).
-//! - [The budget](#the-budget) needs its room.
+//! - Other sessions [need its room](#limits).
 //! - Its client has closed it, or was dropped.
 //!
 //! A lost connection does not end a session. The cluster refuses commands of a session that has ended. [`Session`] then
@@ -96,17 +96,15 @@
 //! earlier attempt may have been applied before the session ended, it is no longer possible to find out. Then the user
 //! gets [`SessionError::InDoubt`].
 //!
-//! # The budget
-//! Sessions and their responses have a [budget](Session::set_session_budget) in bytes, which is part of the
-//! replicated state. When it is exhausted, the **client** that uses most gives way. A client is a process, with all its
-//! sessions.
+//! # Limits
+//! There is a maximum number of sessions, and a maximum of bytes for their stored responses:
 //!
-//! | there is no room for | what happens | what that client may see |
+//! | there is no room for | what happens | what its client may see |
 //! |---|---|---|
-//! | a response | its largest response is discarded, but the nodes remember that the command was applied | [`SessionError::ResponseDiscarded`], only if it sends that command again |
-//! | a session | its largest session ends, or the one that it has not used for the longest time | [`SessionError::InDoubt`], only if it was repeating a command |
+//! | a session | the least recently used session ends | [`SessionError::InDoubt`], only if it was repeating a command |
+//! | a response | the largest response is discarded, but the nodes remember that its command was applied | [`SessionError::ResponseDiscarded`], only if it sends that command again |
 //!
-//! In no case is a command applied twice. [The guide](crate::guide::limits#the-session-budget) has the numbers.
+//! In no case is a command applied twice. [The guide](crate::guide::limits#sessions) has the numbers.
 //!
 //! # The log's time
 //! The timeouts of sessions and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
@@ -119,7 +117,6 @@
 //! command refuses it, and [stops](crate::runtime::StopReason::UnknownCommand) if a newer leader has accepted it.
 
 mod attempts;
-mod budget;
 mod client;
 mod command;
 mod error;

@@ -20,7 +20,7 @@ pub enum SessionResponse<R> {
     Closed,
     /// The command was refused, and was not passed to the state machine.
     Refused(SessionRefusal),
-    /// The budget was set, or time has passed.
+    /// Time has passed.
     Done,
 }
 
@@ -44,10 +44,10 @@ pub enum SessionRefusal {
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,
     /// The command **was applied** when it came for the first time, but its response was discarded to stay within [the
-    /// budget](super#the-budget).
+    /// limit](super#limits).
     #[error(
-        "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, or raise \
-         the budget with `quorate session-budget`"
+        "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, and read \
+         the rest with a query"
     )]
     ResponseDiscarded,
 }
@@ -92,7 +92,7 @@ pub trait StoredResponse: Clone + Send + Sync + 'static {
     /// Appends the encoded response to `out`. The library stores the length itself.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Returns about how many bytes the response needs, for [the budget](super#the-budget). By default, this encodes
+    /// Returns about how many bytes the response needs, for [the limit](super#limits). By default, this encodes
     /// it.
     fn size(&self) -> usize {
         let mut bytes = Vec::new();

@@ -10,10 +10,7 @@
 
 mod close;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -25,16 +22,10 @@ use super::{
     route::Route,
 };
 use crate::{
+    env::random_u64,
     env::sync::{Mutex, MutexGuard, RwLock, unlocked},
-    env::{PerProcess, random_u64},
     runtime::{Completion, Outcome, RefusalReason, Ticket, call},
 };
-
-/// Returns the number by which [the budget](super#the-budget) knows this process.
-pub(super) fn client_id() -> u64 {
-    static ID: PerProcess<OnceLock<u64>> = PerProcess::new();
-    *ID.get().get_or_init(random_u64)
-}
 
 pub(super) struct Shared<R> {
     options: SessionOptions,
@@ -151,7 +142,7 @@ impl<R: StoredResponse> Shared<R> {
 
     /// Returns a command that opens a session.
     pub(super) fn opening(&self) -> SessionCommand {
-        SessionCommand::Open { nonce: random_u64(), client: client_id(), options: self.options }
+        SessionCommand::Open { nonce: random_u64(), options: self.options }
     }
 
     /// Returns the open session. The cluster may have ended it without this client's knowledge.

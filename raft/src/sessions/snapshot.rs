@@ -6,9 +6,8 @@
 //! | number | the log's time, in milliseconds |
 //! | two numbers | the latest timestamp: its term, and its milliseconds |
 //! | number | how many sessions follow |
-//! | each session | index and nonce of its id, client, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
+//! | each session | index and nonce of its id, timeout in ms, window, time of the last command in ms, index of the last entry, first outstanding sequence number, how many responses follow |
 //! | each response | sequence number, the stored response |
-//! | number | the budget, in bytes |
 //! | the rest | the state machine's snapshot |
 //!
 //! A stored response is the byte 1, its length and its bytes. It is the byte 0 if the response was discarded.
@@ -24,11 +23,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    budget::Stored,
     command::SessionId,
     format::{FormatError, read_byte, read_number, read_run, write_number, write_run},
     response::StoredResponse,
-    table::{Contents, LogTime, OpenSessions, SessionState, Table},
+    table::{Contents, LogTime, OpenSessions, SessionState, Stored, Table},
 };
 use crate::{
     consensus::{LogIndex, Term},
@@ -39,14 +37,13 @@ const FORMAT: u8 = 0x05;
 
 /// Writes the contents of the table. The inner state machine's snapshot follows.
 pub(super) fn write<R: StoredResponse>(contents: &Contents<R>, output: &mut dyn Write) -> io::Result<()> {
-    let Contents { time, sessions, budget } = contents;
+    let Contents { time, sessions } = contents;
     output.write_all(&[FORMAT])?;
     write_number(output, time.now_ms)?;
     write_number(output, time.last.term.0)?;
     write_number(output, time.last.elapsed_ms)?;
     write_number(output, sessions.size() as u64)?;
-    sessions.iter().try_for_each(|(id, state)| write_session(*id, state, output))?;
-    write_number(output, *budget)
+    sessions.iter().try_for_each(|(id, state)| write_session(*id, state, output))
 }
 
 /// Writes an empty table.
@@ -59,11 +56,9 @@ fn write_session<R: StoredResponse>(
     state: &SessionState<R>,
     output: &mut dyn Write,
 ) -> io::Result<()> {
-    let SessionState { client, timeout_ms, window, used_ms, used, first_outstanding, responses } = state;
+    let SessionState { timeout_ms, window, used_ms, used, first_outstanding, responses } = state;
     let count = responses.len() as u64;
-    for number in
-        [id.index.0, id.nonce, *client, *timeout_ms, *window, *used_ms, used.0, *first_outstanding, count]
-    {
+    for number in [id.index.0, id.nonce, *timeout_ms, *window, *used_ms, used.0, *first_outstanding, count] {
         write_number(output, number)?;
     }
     let mut bytes = Vec::new();
@@ -100,8 +95,7 @@ pub(super) fn read<R: StoredResponse>(input: &mut dyn Read) -> Result<Table<R>, 
     let now_ms = read_number(input)?;
     let last = Timestamp { term: Term(read_number(input)?), elapsed_ms: read_number(input)? };
     let sessions = read_sessions(now_ms, input)?;
-    let budget = read_number(input)?;
-    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions, budget }))
+    Ok(Table::of(Contents { time: LogTime { now_ms, last }, sessions }))
 }
 
 /// Skips the table at the beginning of a snapshot, with responses of any type. The rest of `input` is the inner state
@@ -132,7 +126,6 @@ fn read_session<R: StoredResponse>(
     let mut number = || read_number(input);
     let id = SessionId { index: LogIndex(number()?), nonce: number()? };
     let mut state = SessionState {
-        client: number()?,
         timeout_ms: number()?,
         window: number()?,
         used_ms: number()?,
@@ -163,7 +156,6 @@ mod tests {
 
     fn contents(now_ms: u64) -> Contents<String> {
         let state = |index: u64| SessionState {
-            client: index,
             timeout_ms: 1_000 + index,
             window: 16,
             used_ms: 70_000,
@@ -175,7 +167,6 @@ mod tests {
         let sessions = [3, 200, 70_000].into_iter().map(|index| (id(index), state(index)));
         Contents {
             time: LogTime { now_ms, last: Timestamp { term: Term(300), elapsed_ms: 1_000 } },
-            budget: 300,
             sessions: sessions.collect(),
         }
     }
@@ -190,7 +181,6 @@ mod tests {
     fn every_part_has_the_bytes_that_are_documented() {
         let responses = [(3, stored("r"))].into_iter().collect();
         let state = SessionState {
-            client: 2,
             timeout_ms: 1,
             window: 1,
             used_ms: 5,
@@ -201,10 +191,9 @@ mod tests {
         let contents = Contents {
             time: LogTime { now_ms: 5, last: Timestamp { term: Term(1), elapsed_ms: 2 } },
             sessions: [(SessionId { index: LogIndex(4), nonce: 8 }, state)].into_iter().collect(),
-            budget: 7,
         };
-        let (time, sessions) = ([5, 1, 2], [1, 4, 8, 2, 1, 1, 5, 6, 3, 1, 3, 1, 1, b'r']);
-        assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions, &[7]].concat());
+        let (time, sessions) = ([5, 1, 2], [1, 4, 8, 1, 1, 5, 6, 3, 1, 3, 1, 1, b'r']);
+        assert_eq!(bytes(&contents), [&[0x05][..], &time, &sessions].concat());
     }
 
     #[test]
@@ -230,10 +219,10 @@ mod tests {
             read::<String>(&mut &*bytes).is_err_and(|error| error.to_string().contains("contradicts"))
         };
         assert!(is_contradiction(&bytes(&contents(69_999))), "a session was heard of in the future");
-        let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 0, 1, 0, 1, 0, 0]);
-        let twice = [&head[..], &[2], &session, &session, &[9, 0]].concat();
+        let (head, session) = ([FORMAT, 5, 0, 0], [1, 0, 0, 1, 0, 1, 0, 0]);
+        let twice = [&head[..], &[2], &session, &session].concat();
         assert!(is_contradiction(&twice), "a session is there twice");
-        let acknowledged = [&head[..], &[1, 1, 0, 0, 0, 1, 0, 1, 9, 1, 8, 0, 9, 0]].concat();
+        let acknowledged = [&head[..], &[1, 1, 0, 0, 1, 0, 1, 9, 1, 8, 0]].concat();
         assert!(is_contradiction(&acknowledged), "a response is below the first outstanding");
     }
 

@@ -30,7 +30,7 @@ use crate::{
 /// Its commands are [`SessionCommand`]s. Queries are passed to the inner state machine.
 pub struct Sessions<S: StateMachine<Response: StoredResponse>> {
     state_machine: S,
-    table: Table<S::Response>,
+    pub(super) table: Table<S::Response>,
     /// The changes of the table since the last commit. `None` if the state machine is not durable by itself, and
     /// between a restore and the next commit.
     journal: Option<Box<Journal<S::Response>>>,
@@ -80,16 +80,12 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
             SessionCommand::Plain(command) => {
                 SessionResponse::Applied(self.state_machine.try_apply(index, &command)?)
             }
-            SessionCommand::Open { nonce, client, options } => {
-                SessionResponse::Opened(self.table.open(index, nonce, client, options))
+            SessionCommand::Open { nonce, options } => {
+                SessionResponse::Opened(self.table.open(index, nonce, options))
             }
             SessionCommand::Apply { session, sequence, first_outstanding, command } => {
                 let id = CommandId { session, sequence, first_outstanding };
                 self.apply_once(index, id, &command)?
-            }
-            SessionCommand::SetBudget(bytes) => {
-                self.table.set_budget(bytes);
-                SessionResponse::Done
             }
             SessionCommand::KeepAlive(session) => match self.table.keep_alive(session, index) {
                 Ok(()) => SessionResponse::KeptAlive,

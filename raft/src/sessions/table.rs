@@ -1,11 +1,21 @@
-//! The table of open sessions with their responses. Its [records](super::budget) are the same on every node.
+//! The table of open sessions with their responses, and its two limits.
+//!
+//! The table stores two kinds of data:
+//!
+//! - A **record** says that a session is open, or that a command was applied. Records decide whether a command is
+//!   applied, so they are the same on every node. When there are too many, the least recently used session ends.
+//! - The size of a **large response** may differ between nodes, for example while a rolling update adds a field to a
+//!   reply. So it must never decide whether a command is applied. When there is no room, the largest response is
+//!   discarded, and its record stays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use rpds::RedBlackTreeMapSync;
 
 use super::{
-    budget::{BUDGET_DEFAULT, COMMAND_BYTES, SESSION_BYTES, Shares, Stored},
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
     response::{SessionRefusal, StoredResponse},
 };
@@ -14,8 +24,26 @@ use crate::{
     state_machine::{SessionUsage, Timestamp},
 };
 
-/// The sessions get this many bytes even if the budget is tiny, because no client could work without a session.
-const SESSIONS_BYTES_MIN: u64 = 64 << 10;
+// Changing one of the next three numbers changes the results of commands that are already in logs.
+
+/// The maximum number of open sessions.
+const SESSIONS_MAX: usize = 32_768;
+
+/// The maximum of bytes for the stored responses of all sessions.
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
+
+/// Each command that its client has not acknowledged counts as this many bytes, even if its response was discarded.
+pub(super) const RECORD_BYTES: u64 = 256;
+
+/// A response of up to this size is included in [`RECORD_BYTES`], and is never discarded.
+pub(super) const SMALL_RESPONSE_BYTES: usize = 64;
+
+/// The limits of a table. Only tests have others than the constants above.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) sessions: usize,
+    pub(super) response_bytes: u64,
+}
 
 /// All sessions after a certain entry of the log.
 pub(super) struct Table<R> {
@@ -25,24 +53,28 @@ pub(super) struct Table<R> {
     sessions: OpenSessions<R>,
     /// When each session ends if no further command comes, the earliest first.
     ends: BTreeSet<(u64, SessionId)>,
-    /// The charges for the records of each session, by the index of its last command.
-    records: Shares<(LogIndex, SessionId)>,
-    large_responses: LargeResponses,
-    /// The budget in bytes. All nodes must apply the same commands, so it is set through the log.
-    budget: u64,
+    /// The index of each session's last command, the least recently used session first.
+    last_uses: BTreeSet<(LogIndex, SessionId)>,
+    sizes: ResponseSizes,
+    pub(super) limits: Limits,
     /// See [`SessionUsage::evictions`].
     evictions: u64,
 }
 
-/// The charges for large responses, by their sessions and sequence numbers.
-type LargeResponses = Shares<(SessionId, u64)>;
+/// The sizes of the stored responses of all sessions.
+#[derive(Default)]
+struct ResponseSizes {
+    record_bytes: u64,
+    large_bytes: u64,
+    /// The size, session and sequence number of each large response, the largest first.
+    large: BTreeSet<(Reverse<u64>, SessionId, u64)>,
+}
 
 /// The contents of the table that are part of a snapshot.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct Contents<R> {
     pub(super) time: LogTime,
     pub(super) sessions: OpenSessions<R>,
-    pub(super) budget: u64,
 }
 
 /// The log's time. It is the same on all nodes that have applied the same commands.
@@ -60,8 +92,6 @@ pub(super) type OpenSessions<R> = RedBlackTreeMapSync<SessionId, SessionState<R>
 /// One session.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct SessionState<R> {
-    /// The client that is charged for the session.
-    pub(super) client: u64,
     pub(super) timeout_ms: u64,
     pub(super) window: u64,
     /// The log's time of its last command, in milliseconds.
@@ -73,6 +103,15 @@ pub(super) struct SessionState<R> {
     /// The responses that the client may still need, by sequence number. They change with every command, and the window
     /// limits their number. So copying them once for each snapshot costs less than a persistent map.
     pub(super) responses: BTreeMap<u64, Stored<R>>,
+}
+
+/// The response to a command that was applied.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Stored<R> {
+    /// `None` if it was discarded.
+    pub(super) response: Option<R>,
+    /// Its size, if it is large.
+    large_bytes: Option<u64>,
 }
 
 /// The parts of a session's command that identify it.
@@ -94,60 +133,46 @@ pub(super) enum Decision<R> {
 
 impl<R: StoredResponse> Table<R> {
     pub(super) fn new() -> Self {
-        let sessions = OpenSessions::new_sync();
-        Self::of(Contents { time: LogTime::default(), sessions, budget: BUDGET_DEFAULT })
+        Self::of(Contents { time: LogTime::default(), sessions: OpenSessions::new_sync() })
     }
 
     pub(super) fn of(contents: Contents<R>) -> Self {
-        let Contents { time, sessions, budget } = contents;
+        let Contents { time, sessions } = contents;
         let ends = sessions.iter().map(|(id, state)| (state.end_ms(), *id)).collect();
-        let (mut records, mut large_responses) = (Shares::new(), Shares::new());
+        let last_uses = sessions.iter().map(|(id, state)| (state.used, *id)).collect();
+        let mut sizes = ResponseSizes::default();
         for (id, state) in &sessions {
-            records.update(state.client, None, Some(state.charge(*id)));
-            for (sequence, response) in &state.responses {
-                large_responses.update(state.client, None, response.charge(|| (*id, *sequence)));
-            }
+            state.responses.iter().for_each(|(sequence, response)| sizes.add(*id, *sequence, response));
         }
-        Self { time, sessions, ends, records, large_responses, budget, evictions: 0 }
+        let limits = Limits { sessions: SESSIONS_MAX, response_bytes: RESPONSE_BYTES_MAX };
+        Self { time, sessions, ends, last_uses, sizes, limits, evictions: 0 }
     }
 
     /// Returns a copy of the current contents. This takes the same time for any size of the table.
     pub(super) fn contents(&self) -> Contents<R> {
-        let (time, sessions) = (self.time, self.sessions.clone());
-        Contents { time, sessions, budget: self.budget }
+        Contents { time: self.time, sessions: self.sessions.clone() }
     }
 
     pub(super) fn usage(&self) -> SessionUsage {
         SessionUsage {
-            budget: self.budget,
             sessions: self.sessions.size() as u64,
-            session_bytes: self.session_bytes(),
+            response_bytes: self.sizes.bytes(),
             evictions: self.evictions,
         }
     }
 
-    const fn session_bytes(&self) -> u64 {
-        self.records.bytes() + self.large_responses.bytes()
-    }
-
-    pub(super) fn set_budget(&mut self, bytes: u64) {
-        self.budget = bytes;
-        self.evict();
-    }
-
-    /// Ends sessions and discards large responses until the rest fits into the budget.
+    /// Ends sessions and discards large responses until the rest is within the limits.
     fn evict(&mut self) {
-        let limit = (self.budget / 8).max(SESSIONS_BYTES_MIN);
-        // Only the records decide which sessions end, because the sizes of responses may differ between nodes. They get
-        // half of the room, so that the other half is always free for responses.
-        while self.records.bytes() > limit / 2
-            && let Some((_, id)) = self.records.next_to_evict()
+        let Limits { sessions, response_bytes } = self.limits;
+        // Only the records decide which sessions end, because the sizes of responses may differ between nodes.
+        while (self.sessions.size() > sessions || self.sizes.record_bytes > response_bytes)
+            && let Some(&(_, id)) = self.last_uses.first()
         {
             self.close(id);
             self.evictions += 1;
         }
-        while self.session_bytes() > limit
-            && let Some((id, sequence)) = self.large_responses.next_to_evict()
+        while self.sizes.bytes() > response_bytes
+            && let Some(&(_, id, sequence)) = self.sizes.large.first()
         {
             self.store(id, sequence, None);
             self.evictions += 1;
@@ -171,16 +196,9 @@ impl<R: StoredResponse> Table<R> {
     }
 
     /// Opens a session at `index`. If there is no room for it, another one ends.
-    pub(super) fn open(
-        &mut self,
-        index: LogIndex,
-        nonce: u64,
-        client: u64,
-        options: SessionOptions,
-    ) -> SessionId {
+    pub(super) fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
         let id = SessionId { index, nonce };
         let state = SessionState {
-            client,
             timeout_ms: milliseconds(options.timeout),
             window: options.window.max(1),
             used_ms: self.time.now_ms,
@@ -189,7 +207,7 @@ impl<R: StoredResponse> Table<R> {
             responses: BTreeMap::new(),
         };
         self.ends.insert((state.end_ms(), id));
-        self.records.update(client, None, Some(state.charge(id)));
+        self.last_uses.insert((index, id));
         self.sessions.insert_mut(id, state);
         self.evict();
         id
@@ -200,10 +218,9 @@ impl<R: StoredResponse> Table<R> {
         let Some(state) = self.sessions.get(&id) else { return false };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
         assert!(was_to_end, "{id} has no end");
-        self.records.update(state.client, Some(state.charge(id)), None);
-        for (sequence, response) in &state.responses {
-            self.large_responses.update(state.client, response.charge(|| (id, *sequence)), None);
-        }
+        let was_used = self.last_uses.remove(&(state.used, id));
+        assert!(was_used, "{id} has no last use");
+        state.responses.iter().for_each(|(sequence, response)| self.sizes.remove(id, *sequence, response));
         self.sessions.remove_mut(&id)
     }
 
@@ -220,10 +237,10 @@ impl<R: StoredResponse> Table<R> {
         first_outstanding: u64,
     ) -> Result<&SessionState<R>, SessionRefusal> {
         let state = self.sessions.get_mut(&id).ok_or(SessionRefusal::Expired)?;
-        let before = state.charge(id);
+        self.last_uses.remove(&(state.used, id));
         state.used = index;
-        state.acknowledge(id, first_outstanding, &mut self.large_responses);
-        self.records.update(state.client, Some(before), Some(state.charge(id)));
+        self.last_uses.insert((index, id));
+        state.acknowledge(id, first_outstanding, &mut self.sizes);
         // Many commands come within one millisecond, and most of them do not change when the session ends.
         if state.used_ms != self.time.now_ms {
             self.ends.remove(&(state.end_ms(), id));
@@ -263,11 +280,11 @@ impl<R: StoredResponse> Table<R> {
     /// Stores the response to a command of a session, or discards it. Returns whether the command had no record yet.
     fn store(&mut self, id: SessionId, sequence: u64, response: Option<R>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
-        let (before, response) = (state.charge(id), Stored::new(response));
-        let old = state.responses.get(&sequence).map(|old| old.charge(|| (id, sequence)));
-        self.large_responses.update(state.client, old.flatten(), response.charge(|| (id, sequence)));
+        let old = state.responses.remove(&sequence);
+        old.iter().for_each(|old| self.sizes.remove(id, sequence, old));
+        let response = Stored::new(response);
+        self.sizes.add(id, sequence, &response);
         state.responses.insert(sequence, response);
-        self.records.update(state.client, Some(before), Some(state.charge(id)));
         old.is_none()
     }
 
@@ -281,11 +298,6 @@ impl<R: StoredResponse> Table<R> {
 }
 
 impl<R: StoredResponse> SessionState<R> {
-    /// Returns the session's entry in the [`Shares`] of records.
-    fn charge(&self, id: SessionId) -> ((LogIndex, SessionId), u64) {
-        ((self.used, id), SESSION_BYTES + COMMAND_BYTES * self.responses.len() as u64)
-    }
-
     /// Returns the log's time after which the session ends.
     pub(super) fn end_ms(&self) -> u64 {
         self.used_ms.saturating_add(self.timeout_ms)
@@ -293,15 +305,50 @@ impl<R: StoredResponse> SessionState<R> {
 
     /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they were sent,
     /// so only a higher number than before counts.
-    fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, large_responses: &mut LargeResponses) {
+    fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, sizes: &mut ResponseSizes) {
         if first_outstanding > self.first_outstanding {
             self.first_outstanding = first_outstanding;
             while let Some(first) = self.responses.first_entry()
                 && *first.key() < first_outstanding
             {
                 let (sequence, response) = first.remove_entry();
-                large_responses.update(self.client, response.charge(|| (id, sequence)), None);
+                sizes.remove(id, sequence, &response);
             }
+        }
+    }
+}
+
+impl<R: StoredResponse> Stored<R> {
+    pub(super) fn new(response: Option<R>) -> Self {
+        let size = response.as_ref().map_or(0, R::size);
+        Self { response, large_bytes: (size > SMALL_RESPONSE_BYTES).then_some(size as u64) }
+    }
+
+    /// Returns the answer to a command that has come again.
+    fn repeat(&self) -> Decision<R> {
+        self.response.clone().map_or(Decision::Refuse(SessionRefusal::ResponseDiscarded), Decision::Duplicate)
+    }
+}
+
+impl ResponseSizes {
+    const fn bytes(&self) -> u64 {
+        self.record_bytes + self.large_bytes
+    }
+
+    fn add<R>(&mut self, id: SessionId, sequence: u64, response: &Stored<R>) {
+        self.record_bytes += RECORD_BYTES;
+        if let Some(bytes) = response.large_bytes {
+            self.large.insert((Reverse(bytes), id, sequence));
+            self.large_bytes += bytes;
+        }
+    }
+
+    fn remove<R>(&mut self, id: SessionId, sequence: u64, response: &Stored<R>) {
+        self.record_bytes -= RECORD_BYTES;
+        if let Some(bytes) = response.large_bytes {
+            let was_counted = self.large.remove(&(Reverse(bytes), id, sequence));
+            assert!(was_counted, "{id}: the response to command {sequence} was not counted");
+            self.large_bytes -= bytes;
         }
     }
 }
@@ -314,7 +361,7 @@ mod tests {
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
         let mut table = Table::<u64>::new();
         let ids: Vec<_> =
-            (1..=100).map(|index| table.open(LogIndex(index), 0, 0, SessionOptions::default())).collect();
+            (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
         let begun = table.contents().sessions;
         table.keep_alive(ids[50], LogIndex(101)).unwrap();
         let is_copied =

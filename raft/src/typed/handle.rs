@@ -68,7 +68,7 @@ pub enum CallError {
     #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
     /// The command has taken effect, and was sent again because its reply had not arrived. But the servers have
-    /// discarded the reply, to stay within [their budget](crate::guide::limits#the-session-budget).
+    /// discarded the reply, to stay within [their limit](crate::guide::limits#sessions).
     #[error("{}", SessionError::ResponseDiscarded)]
     ReplyDiscarded,
     /// [`Replicated::query`] does not answer this command, for example because it changes the state. Nothing was done.

@@ -165,7 +165,7 @@ fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
 #[test]
 fn sessions_keep_replies_and_pass_on_what_is_not_known() {
     let mut sessions = Sessions::<Typed<Names>>::default();
-    let open = SessionCommand::Open { nonce: 0, client: 0, options: SessionOptions::default() };
+    let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() };
     let SessionResponse::Opened(session) = sessions.apply(LogIndex(1), &open.encode()) else { panic!() };
     let apply = |sequence, command| {
         SessionCommand::Apply { session, sequence, first_outstanding: 1, command }.encode()

@@ -57,11 +57,10 @@ fn commands() -> Vec<(&'static str, SessionCommand)> {
     let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
     vec![
         ("plain", SessionCommand::Plain("x".into())),
-        ("open", SessionCommand::Open { nonce: SESSION.nonce, client: 9, options }),
+        ("open", SessionCommand::Open { nonce: SESSION.nonce, options }),
         ("apply", apply()),
         ("keep alive", SessionCommand::KeepAlive(SESSION)),
         ("close", SessionCommand::Close(SESSION)),
-        ("set budget", SessionCommand::SetBudget(5_000_000)),
         ("pass time", SessionCommand::PassTime),
     ]
 }

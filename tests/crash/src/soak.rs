@@ -28,9 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: u64 = 10;
 const CLIENTS: u64 = 4;
 
-/// The sessions of clients that vanish stay for ten minutes. The budget lets them reach their limit much earlier.
-const SESSION_BUDGET: u64 = 1 << 20;
-
 /// What is measured, and by how much it may grow. Each server keeps a few bytes for each group that was removed.
 const RESOURCES: [(&str, u64); 4] =
     [("memory, KiB", 1_024), ("descriptors", 4), ("threads", 3), ("disk, KiB", 512)];
@@ -66,7 +63,6 @@ pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
     let addresses = servers.member_addresses();
     let steady = connect(&addresses);
     steady.call(Command::Swap { register: 0, value: 0 })?;
-    admin(&addresses).set_session_budget(None, SESSION_BUDGET)?;
 
     let (begin, mut report) = (Instant::now(), Report(vec![Vec::new(); 3]));
     for round in 0.. {

@@ -129,10 +129,9 @@ fn protected(server: &Server<Recorder>) -> String {
     let groups: Vec<_> =
         server.groups().into_iter().map(|group| (group.id, group.name, group.servers)).collect();
     let (epoch, status) = (server.read(|state| state.epoch), server.status());
-    let budget = status.session_usage.map(|usage| usage.budget);
     format!(
         "{:?}",
-        (server.addresses(), groups, epoch, budget, status.core.membership, status.failure, status.stopped)
+        (server.addresses(), groups, epoch, status.core.membership, status.failure, status.stopped)
     )
 }
 

@@ -109,8 +109,8 @@ pub enum ServerAction {
     /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
     /// a new server must get the state.
     LargeCommand,
-    /// All faults end, and then the operators set a small budget for sessions. One client exhausts it, with many sessions
-    /// and large replies. Another one, whose connection broke before its reply arrived, must still get that reply.
+    /// All faults end, and then one client opens many sessions, which must be closed when it exits. Another one, whose
+    /// connection broke before its reply arrived, must still get that reply.
     GreedyClient,
     /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must keep up with
     /// the true time.
@@ -286,8 +286,6 @@ pub enum AdminOp {
     MoveReplica(Target),
     /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its effect is checked.
     BalanceLeaders,
-    /// Sets the group's budget for sessions and keys.
-    SetSessionBudget,
     /// Asks for the reports on all servers and groups.
     Inspect,
     /// Takes a backup of the cluster.
@@ -441,7 +439,7 @@ impl fmt::Display for ServerAction {
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::Corrupt(corruption) => corruption.fmt(f),
-            Self::GreedyClient => f.write_str("a greedy client exhausts the budget for sessions"),
+            Self::GreedyClient => f.write_str("a greedy client opens many sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
             Self::Disaster { target, lost, damage, after_election } => {
@@ -483,7 +481,6 @@ impl fmt::Display for AdminOp {
             Self::RemoveGroup => f.write_str("remove the group"),
             Self::MoveReplica(target) => write!(f, "move the replica away from {}", machine(*target)),
             Self::BalanceLeaders => f.write_str("balance the leaders"),
-            Self::SetSessionBudget => f.write_str("set the session budget"),
             Self::Inspect => f.write_str("ask for reports"),
             Self::Backup => f.write_str("take a backup"),
             Self::Misdirected(_) => f.write_str("name a server of another cluster"),

@@ -36,12 +36,6 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
-/// Returns the budget for sessions and keys that operators set. It has room for about 25 sessions, unless the checks of a
-/// user's workload would have to expect that.
-fn session_budget() -> u64 {
-    if workload::exists() { 512 << 20 } else { 512 << 10 }
-}
-
 /// The seed chooses one of these budgets for the memory of clients. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
 
@@ -105,7 +99,6 @@ pub(super) enum AdminRequest {
         new: String,
     },
     BalanceLeaders,
-    SetSessionBudget(Option<String>),
     /// Asks for all reports, and fails unless this many servers answer.
     Inspect {
         servers: usize,
@@ -283,9 +276,6 @@ pub(super) fn administer(
         AdminRequest::RemoveGroup(name) => admin.remove_group(name),
         AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
-        AdminRequest::SetSessionBudget(group) => {
-            return admin.set_session_budget(group.as_deref(), session_budget());
-        }
         AdminRequest::Inspect { servers } => {
             admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
             return have_answered(
@@ -438,9 +428,6 @@ impl<S: AnyLedger> Handle for Group<S> {
         Some(match request {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
             AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
-            AdminRequest::SetSessionBudget(_) => {
-                self.set_session_budget(session_budget()).map_err(|_| OperationError::Aborted)
-            }
             _ => return None,
         })
     }

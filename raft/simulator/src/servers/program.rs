@@ -18,7 +18,7 @@ use quorate::{
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
-    faults::{divergence::check_alarms, greed::check_budget, panics},
+    faults::{divergence::check_alarms, panics},
     history::check_rules,
     ledger::Contents,
     shared::{Context, group_name},
@@ -236,7 +236,6 @@ impl Program {
                 return reason;
             }
             self.check_replica_ids(context);
-            context.report(0, status.session_usage.map_or(Ok(()), check_budget));
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =

@@ -18,15 +18,11 @@ pub use self::{health::Health, reports::ServerStatus};
 use super::{
     builder::ConnectionBuilder,
     connection::Target,
-    group::Group,
-    operation::{AdminBackend as _, Operation, OperationError, Operations, spawn},
-    route::GroupRoute,
+    operation::{Operation, OperationError, Operations, spawn},
 };
 use crate::{
     backup::Progress,
-    group::GroupId,
     protocol::{Comparison, GroupOverview, ReplicaReport},
-    typed::CallError,
 };
 
 /// The default timeout for the responses of servers.
@@ -55,7 +51,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// # }
 /// ```
 ///
-/// Each [operation](Operation) does the same as the method of [`Server`](crate::Server) or [`Group`] with its name. A
+/// Each [operation](Operation) does the same as the method of [`Server`](crate::Server) or [`Group`](crate::Group) with its name. A
 /// server executes it, and continues even if this program ends. It is safe to repeat it.
 #[derive(Clone)]
 pub struct Admin {
@@ -160,7 +156,7 @@ impl Admin {
         self.operations.transfer(Target::new(group, None), server.into())
     }
 
-    /// Moves a group's replica from the server `old` to the server `new`: see [`Group::move_replica`].
+    /// Moves a group's replica from the server `old` to the server `new`: see [`Group::move_replica`](crate::Group::move_replica).
     pub fn move_replica(
         &self,
         group: impl Into<String>,
@@ -253,23 +249,6 @@ impl Admin {
         spawn(move |obstacle| {
             obstacle.set("the backup is being downloaded");
             remote.save_backup(&path, progress)
-        })
-    }
-
-    /// Sets the main group's budget for sessions, in bytes: see [`Group::set_session_budget`]. With the name of
-    /// a `group`, sets the budget of that group instead.
-    ///
-    /// # Errors
-    /// [`OperationError`] if there is no such group, or if there was no answer. It is safe to call this again.
-    pub fn set_session_budget(&self, group: Option<&str>, bytes: u64) -> Result<(), OperationError> {
-        let id = group.map_or(Ok(GroupId::MAIN), |name| self.remote.find_group(name))?;
-        let route = GroupRoute::new(Target::new("", Some(id)), Arc::clone(&self.remote.pool), None);
-        // The type of the state does not matter, because the command is not passed to it.
-        let group = Group::<()>::new(route, self.operations.clone(), self.remote.timeout);
-        group.set_session_budget(bytes).map_err(|error| match error {
-            CallError::Unreachable(errors) => OperationError::Unreachable(errors.to_string()),
-            CallError::TimedOut => OperationError::Aborted,
-            error => OperationError::Refused(error.to_string()),
         })
     }
 }

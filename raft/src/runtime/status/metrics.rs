@@ -51,9 +51,9 @@ impl NodeStatus {
 
 fn describe_sessions(usage: SessionUsage, page: &mut Page<'_>) {
     page.gauge("quorate_sessions", "Client sessions that are open", usage.sessions);
-    page.gauge("quorate_session_bytes", "The part of the budget that sessions use", usage.session_bytes);
-    page.gauge("quorate_session_budget_bytes", "The budget for sessions", usage.budget);
-    let help = "Sessions that were ended and replies that were discarded to stay within the budget";
+    let help = "The size of the replies that sessions store";
+    page.gauge("quorate_session_reply_bytes", help, usage.response_bytes);
+    let help = "Sessions that were ended and replies that were discarded to stay within their limits";
     page.counter("quorate_session_evictions", help, usage.evictions);
 }
 

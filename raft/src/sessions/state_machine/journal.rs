@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn changes_of_every_version_can_be_replayed() {
-        let open = SessionCommand::Open { nonce: 9, client: 3, options: SessionOptions::default() };
+        let open = SessionCommand::Open { nonce: 9, options: SessionOptions::default() };
         let (mut journal, mut bytes) = (Journal::<Bytes>::after(&[]), Vec::new());
         journal.push(LogIndex(5), &open.encode(), 0, None);
         journal.write(&mut bytes).unwrap();

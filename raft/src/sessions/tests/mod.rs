@@ -1,6 +1,6 @@
 //! Tests of sessions: single cases, and a comparison with a model.
 
-mod budget;
+mod limits;
 mod model;
 mod random;
 mod routes;
@@ -18,7 +18,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions};
+use super::{
+    SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions, StoredResponse,
+    table::Limits,
+};
 use crate::{
     consensus::{LogIndex, SnapshotWriter, Term},
     state_machine::{RestoreError, StateMachine, Timestamp},
@@ -93,16 +96,24 @@ fn bytes_of(snapshot: &SnapshotWriter) -> Vec<u8> {
 
 /// A state machine, the index of the last entry that it has applied, and the leader's time.
 #[derive(Default)]
-struct Replica {
-    sessions: Sessions<Tally>,
+struct ReplicaOf<S: StateMachine<Response: StoredResponse>> {
+    sessions: Sessions<S>,
     index: LogIndex,
     time: Timestamp,
 }
 
-impl Replica {
-    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<u64> {
+type Replica = ReplicaOf<Tally>;
+
+impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
+    fn with_limits(state_machine: S, limits: Limits) -> Self {
+        let mut sessions = Sessions::new(state_machine);
+        sessions.table.limits = limits;
+        Self { sessions, ..Self::default() }
+    }
+
+    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<S::Response> {
         self.index = self.index.next();
-        self.sessions.apply(self.index, &Sessions::<Tally>::stamp(command.encode(), self.time))
+        self.sessions.apply(self.index, &Sessions::<S>::stamp(command.encode(), self.time))
     }
 
     /// Sets the timestamp of the next commands.
@@ -113,17 +124,20 @@ impl Replica {
 
     /// Replaces the state machine with a new one that is restored from a snapshot, as after a restart.
     fn restart(&mut self) {
-        let snapshot = bytes_of(&self.sessions.snapshot());
+        let (snapshot, limits) = (bytes_of(&self.sessions.snapshot()), self.sessions.table.limits);
         self.sessions = Sessions::default();
         self.sessions.restore(&mut &snapshot[..]).unwrap();
+        self.sessions.table.limits = limits;
     }
 
     fn open(&mut self, options: SessionOptions) -> SessionId {
-        let response = self.apply(&SessionCommand::Open { nonce: 7, client: 0, options });
-        let SessionResponse::Opened(id) = response else { panic!("not opened: {response:?}") };
+        let response = self.apply(&SessionCommand::Open { nonce: 7, options });
+        let SessionResponse::Opened(id) = response else { panic!("not opened") };
         id
     }
+}
 
+impl Replica {
     fn times(&self, command: &'static str) -> u64 {
         self.sessions.query(command.into())
     }
@@ -254,7 +268,7 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 #[test]
 fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
     let mut sessions = Sessions::<Tally>::default();
-    for newer in ["\x2f", "\x38", "hello"] {
+    for newer in ["\x2f", "\x36", "hello"] {
         assert!(Sessions::<Tally>::check(&newer.into()).is_err(), "{newer:?}");
         assert!(sessions.try_apply(LogIndex(1), &newer.into()).is_err(), "{newer:?}");
     }
@@ -280,6 +294,5 @@ fn options_of_nothing_are_taken_for_one() {
     let least = SessionOptions { timeout: Duration::MAX, window: 0 };
     let session = replica.at(1, u64::MAX).open(least);
     assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(0)), SessionResponse::Done);
     assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
 }

@@ -1,10 +1,21 @@
-//! A simple model of sessions. It never forgets anything, and searches through all its data. It has too few sessions
-//! to exhaust their part of the budget.
+//! A simple model of sessions. It never forgets a command, and searches through all its data.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::super::{SessionCommand, SessionId, SessionRefusal, SessionResponse, command::milliseconds};
+use super::super::{
+    SessionCommand, SessionId, SessionRefusal, SessionResponse,
+    command::milliseconds,
+    table::{Limits, RECORD_BYTES, SMALL_RESPONSE_BYTES},
+};
 use crate::consensus::LogIndex;
+
+/// These are so small that a few clients reach them.
+pub(super) const LIMITS: Limits = Limits { sessions: 3, response_bytes: 5 * RECORD_BYTES };
+
+/// Returns the response to the command that is applied as number `count`. Some responses are small, and most are large.
+pub(super) fn response_to(count: u64) -> String {
+    format!("{count:width$}", width = usize::try_from(count * 37 % 300).unwrap())
+}
 
 #[derive(Default)]
 pub(super) struct Model {
@@ -12,28 +23,46 @@ pub(super) struct Model {
     now_ms: u64,
     applied: u64,
     open: BTreeMap<SessionId, Open>,
-    /// The first response to each command.
-    first: BTreeMap<(SessionId, u64), u64>,
+    /// The first response to each command, or `None` if it was discarded.
+    first: BTreeMap<(SessionId, u64), Option<String>>,
+    /// The sessions that were evicted, each with the limit that was exceeded.
+    evicted: BTreeMap<SessionId, Eviction>,
+    /// The evictions after which a command came again that had been applied.
+    pub(super) tested: Vec<Eviction>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Eviction {
+    TooManySessions,
+    TooManyRecords,
+    LargeResponse,
 }
 
 struct Open {
     timeout_ms: u64,
     window: u64,
     heard_ms: u64,
+    heard_index: u64,
     acknowledged: u64,
 }
 
 impl Model {
     /// Returns what a replica must answer to its next entry, which the leader has added at `now_ms`.
-    pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse<u64> {
+    pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse<String> {
         self.index += 1;
         self.now_ms = now_ms;
         self.open.retain(|_, open| now_ms - open.heard_ms <= open.timeout_ms);
-        match command {
+        let response = match command {
             SessionCommand::Plain(_) => SessionResponse::Applied(self.count()),
-            SessionCommand::Open { nonce, options, .. } => {
+            SessionCommand::Open { nonce, options } => {
                 let (timeout_ms, window) = (milliseconds(options.timeout), options.window);
-                let open = Open { timeout_ms, window, heard_ms: self.now_ms, acknowledged: 0 };
+                let open = Open {
+                    timeout_ms,
+                    window,
+                    heard_ms: self.now_ms,
+                    heard_index: self.index,
+                    acknowledged: 0,
+                };
                 let id = SessionId { index: LogIndex(self.index), nonce: *nonce };
                 self.open.insert(id, open);
                 SessionResponse::Opened(id)
@@ -49,8 +78,45 @@ impl Model {
                 self.open.remove(session);
                 SessionResponse::Closed
             }
-            SessionCommand::SetBudget(_) | SessionCommand::PassTime => SessionResponse::Done,
+            SessionCommand::PassTime => SessionResponse::Done,
+        };
+        self.evict();
+        response
+    }
+
+    fn evict(&mut self) {
+        while self.open.len() > LIMITS.sessions {
+            self.end_least_recently_used(Eviction::TooManySessions);
         }
+        while self.record_bytes() > LIMITS.response_bytes {
+            self.end_least_recently_used(Eviction::TooManyRecords);
+        }
+        let large = self.unacknowledged().filter(|(_, size)| *size > SMALL_RESPONSE_BYTES);
+        let mut large: Vec<_> = large.map(|(command, size)| (Reverse(size as u64), command)).collect();
+        large.sort_unstable();
+        while self.record_bytes() + large.iter().map(|(size, _)| size.0).sum::<u64>() > LIMITS.response_bytes
+        {
+            self.first.insert(large.remove(0).1, None);
+        }
+    }
+
+    fn end_least_recently_used(&mut self, reason: Eviction) {
+        let session = *self.open.iter().min_by_key(|(_, open)| open.heard_index).unwrap().0;
+        self.open.remove(&session);
+        self.evicted.insert(session, reason);
+    }
+
+    fn record_bytes(&self) -> u64 {
+        self.unacknowledged().count() as u64 * RECORD_BYTES
+    }
+
+    /// Returns the commands that replicas must remember, with the sizes of their responses.
+    fn unacknowledged(&self) -> impl Iterator<Item = ((SessionId, u64), usize)> {
+        let sizes =
+            self.first.iter().map(|(command, response)| (*command, response.as_ref().map_or(0, String::len)));
+        sizes.filter(|((session, sequence), _)| {
+            self.open.get(session).is_some_and(|open| *sequence >= open.acknowledged)
+        })
     }
 
     fn apply(
@@ -58,7 +124,10 @@ impl Model {
         session: SessionId,
         sequence: u64,
         first_outstanding: u64,
-    ) -> Result<u64, SessionRefusal> {
+    ) -> Result<String, SessionRefusal> {
+        if self.first.contains_key(&(session, sequence)) {
+            self.tested.extend(self.evicted.get(&session));
+        }
         let open = self.hear_of(session).ok_or(SessionRefusal::Expired)?;
         open.acknowledged = open.acknowledged.max(first_outstanding);
         let (acknowledged, window) = (open.acknowledged, open.window);
@@ -66,24 +135,25 @@ impl Model {
             return Err(SessionRefusal::Acknowledged);
         }
         if let Some(response) = self.first.get(&(session, sequence)) {
-            return Ok(*response);
+            self.tested.extend(response.is_none().then_some(Eviction::LargeResponse));
+            return response.clone().ok_or(SessionRefusal::ResponseDiscarded);
         }
         if sequence >= acknowledged + window {
             return Err(SessionRefusal::WindowFull);
         }
         let response = self.count();
-        self.first.insert((session, sequence), response);
+        self.first.insert((session, sequence), Some(response.clone()));
         Ok(response)
     }
 
     fn hear_of(&mut self, session: SessionId) -> Option<&mut Open> {
         let open = self.open.get_mut(&session)?;
-        open.heard_ms = self.now_ms;
+        (open.heard_ms, open.heard_index) = (self.now_ms, self.index);
         Some(open)
     }
 
-    fn count(&mut self) -> u64 {
+    fn count(&mut self) -> String {
         self.applied += 1;
-        self.applied
+        response_to(self.applied)
     }
 }

@@ -1,19 +1,48 @@
 //! Compares sessions with the model, with random clients, networks and restarts.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    io::Read,
     time::Duration,
 };
 
 use bytes::Bytes;
-use proptest::{collection::vec, prelude::*};
+use proptest::{collection::vec, prelude::*, test_runner::TestRunner};
 
 use super::{
     super::{SessionCommand, SessionId, SessionOptions, SessionResponse},
-    Replica, bytes_of,
-    model::Model,
+    ReplicaOf, Tally, bytes_of,
+    model::{Eviction, LIMITS, Model, response_to},
 };
-use crate::state_machine::StateMachine;
+use crate::{
+    consensus::{LogIndex, SnapshotWriter},
+    state_machine::{RestoreError, StateMachine},
+};
+
+/// A [`Tally`] whose responses have different sizes.
+#[derive(Default, PartialEq, Debug)]
+struct Padded(Tally);
+
+impl StateMachine for Padded {
+    type Response = String;
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, index: LogIndex, command: &Bytes) -> String {
+        response_to(self.0.apply(index, command))
+    }
+
+    fn query(&self, (): ()) {}
+
+    fn snapshot(&self) -> SnapshotWriter {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        self.0.restore(snapshot)
+    }
+}
 
 /// A random event. Its numbers choose among the clients, commands and so on that exist at that moment.
 #[derive(Clone, Debug)]
@@ -41,9 +70,6 @@ enum Step {
         client: usize,
     },
     Plain,
-    SetBudget {
-        bytes: u64,
-    },
     /// Time passes.
     Pass {
         ms: u64,
@@ -65,7 +91,6 @@ fn step() -> impl Strategy<Value = Step> {
         1 => any.prop_map(|client| Step::Close { client }),
         1 => Just(Step::Plain),
         4 => (1u64..400).prop_map(|ms| Step::Pass { ms }),
-        1 => (0u64..2_000).prop_map(|bytes| Step::SetBudget { bytes }),
         1 => Just(Step::Elect),
         2 => Just(Step::Restart),
     ]
@@ -80,13 +105,13 @@ struct Client {
 
 #[derive(Default)]
 struct World {
-    steady: Replica,
-    restarting: Replica,
+    steady: ReplicaOf<Padded>,
+    restarting: ReplicaOf<Padded>,
     model: Model,
     clients: Vec<Client>,
     sent: Vec<SessionCommand>,
     /// The response of each command when it was applied.
-    answers: BTreeMap<Bytes, u64>,
+    answers: BTreeMap<Bytes, String>,
     now_ms: u64,
     /// The time of the last entry.
     logged_ms: u64,
@@ -100,7 +125,7 @@ impl World {
             Step::Open { timeout_ms, window } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 let options = SessionOptions { timeout, window };
-                let open = SessionCommand::Open { nonce: self.now_ms, client: 0, options };
+                let open = SessionCommand::Open { nonce: self.now_ms, options };
                 let SessionResponse::Opened(session) = self.commit(&open)? else { panic!("not opened") };
                 self.clients.push(Client { session, next: 1, outstanding: BTreeSet::new() });
             }
@@ -129,7 +154,6 @@ impl World {
             }
             Step::Plain => drop(self.commit(&SessionCommand::Plain("plain".into()))?),
             Step::Pass { ms } => self.now_ms += ms,
-            Step::SetBudget { bytes } => drop(self.commit(&SessionCommand::SetBudget(bytes))?),
             Step::Elect => self.term = (self.term.0 + 1, self.logged_ms),
             Step::Restart => self.restarting.restart(),
         }
@@ -137,7 +161,7 @@ impl World {
     }
 
     /// Applies the next entry of the log. Both replicas and the model must give the same response.
-    fn commit(&mut self, command: &SessionCommand) -> Result<SessionResponse<u64>, TestCaseError> {
+    fn commit(&mut self, command: &SessionCommand) -> Result<SessionResponse<String>, TestCaseError> {
         let (term, elapsed_ms) = (self.term.0, self.now_ms - self.term.1);
         self.logged_ms = self.now_ms;
         let response = self.steady.at(term, elapsed_ms).apply(command);
@@ -150,18 +174,18 @@ impl World {
     fn check_answer(
         &mut self,
         sent: &SessionCommand,
-        response: &SessionResponse<u64>,
+        response: &SessionResponse<String>,
     ) -> Result<(), TestCaseError> {
         if let (SessionCommand::Apply { command, .. }, SessionResponse::Applied(answer)) = (sent, response) {
-            let first = self.answers.entry(command.clone()).or_insert(*answer);
-            prop_assert_eq!(first, answer, "{:?}", command);
+            let first = self.answers.entry(command.clone()).or_insert_with(|| answer.clone());
+            prop_assert_eq!(&*first, answer, "{:?}", command);
         }
         Ok(())
     }
 
     /// Checks that no command of a session took effect twice, and that all commands with a response took effect.
     fn check_effects(&self) -> Result<(), TestCaseError> {
-        let times = &self.steady.sessions.state_machine().times;
+        let times = &self.steady.sessions.state_machine().0.times;
         for (command, times) in times.iter().filter(|(command, _)| *command != "plain") {
             prop_assert_eq!(*times, 1, "{:?}", command);
             prop_assert!(
@@ -196,7 +220,7 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, answers: &BTreeMap<Bytes, u64>) {
+    fn hear(&mut self, answers: &BTreeMap<Bytes, String>) {
         let heard = self.outstanding.iter().find(|sequence| answers.contains_key(&self.name(**sequence)));
         if let Some(heard) = heard.copied() {
             self.outstanding.remove(&heard);
@@ -213,17 +237,21 @@ fn choose<T>(among: &mut [T], number: usize) -> Option<&mut T> {
     among.get_mut(number % count)
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
-
-    #[test]
-    fn each_command_takes_effect_once_at_most_and_copies_are_answered_as_the_first(
-        steps in vec(step(), 1..200)
-    ) {
-        let mut world = World::default();
-        for step in &steps {
-            world.run(step)?;
-        }
-        world.check_effects()?;
+#[test]
+fn each_command_takes_effect_once_at_most_and_copies_are_answered_as_the_first() {
+    let tested = RefCell::new(Vec::new());
+    let run = |steps: Vec<Step>| {
+        let [steady, restarting] = [(); 2].map(|()| ReplicaOf::with_limits(Padded::default(), LIMITS));
+        let mut world = World { steady, restarting, ..World::default() };
+        steps.iter().try_for_each(|step| world.run(step))?;
+        tested.borrow_mut().append(&mut world.model.tested);
+        world.check_effects()
+    };
+    let config = ProptestConfig { cases: 1_000, source_file: Some(file!()), ..ProptestConfig::default() };
+    TestRunner::new(config).run(&vec(step(), 1..300), run).unwrap();
+    for eviction in [Eviction::TooManySessions, Eviction::TooManyRecords, Eviction::LargeResponse] {
+        let count = tested.borrow().iter().filter(|tested| **tested == eviction).count();
+        println!("{count} commands came again after {eviction:?}");
+        assert!(count > 0, "no command came again after {eviction:?}");
     }
 }

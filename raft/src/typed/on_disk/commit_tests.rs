@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
@@ -163,7 +162,7 @@ const SESSION: SessionId = SessionId { index: LogIndex(1), nonce: 7 };
 /// Returns the command that opens [`SESSION`], if it is the first of a log.
 fn open() -> SessionCommand {
     let options = SessionOptions { window: u64::MAX, ..SessionOptions::default() };
-    SessionCommand::Open { nonce: SESSION.nonce, client: 0, options }
+    SessionCommand::Open { nonce: SESSION.nonce, options }
 }
 
 fn apply(sequence: u64, first_outstanding: u64, command: Command) -> SessionCommand {
@@ -182,7 +181,7 @@ fn random_log(may_fail: bool) -> Vec<Entry> {
             _ => Command::Insert(number),
         };
         match random.random_range(0..5) {
-            0 => SessionCommand::Open { nonce: number, client: 0, options },
+            0 => SessionCommand::Open { nonce: number, options },
             _ => apply(number / 2 + random.random_range(0..4), number / 8, command),
         }
     };

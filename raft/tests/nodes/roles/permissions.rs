@@ -88,7 +88,6 @@ const SESSION_COMMANDS: Variants = &[
     ("apply", CLIENT),
     ("keep alive", CLIENT),
     ("close", CLIENT),
-    ("set budget", ADMIN),
     ("pass time", SERVER),
 ];
 

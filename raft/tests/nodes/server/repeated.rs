@@ -5,6 +5,7 @@ use quorate::{
     internals::{RawClient, Verdict},
     sessions::{SessionCommand, SessionId, SessionOptions},
 };
+use serde::de::DeserializeOwned;
 
 use super::*;
 
@@ -20,10 +21,10 @@ impl Repeated {
         addresses: &[String],
         secret: Option<Secret>,
         group: GroupId,
-        command: &impl Serialize,
+        command: &(impl Serialize + DeserializeOwned),
     ) -> Self {
         let options = TcpOptions { secret, ..TcpOptions::default() };
-        let open = SessionCommand::Open { nonce: 7, client: 0, options: SessionOptions::default() };
+        let open = SessionCommand::Open { nonce: 7, options: SessionOptions::default() };
         let opened = commit(addresses, &options, group, &open);
         let index =
             opened.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap();

@@ -87,7 +87,7 @@ impl Client {
                 options.timeout = SHORT_LIFE;
                 self.heard = None;
             }
-            let open = SessionCommand::Open { nonce: random.number(), client: self.number, options };
+            let open = SessionCommand::Open { nonce: random.number(), options };
             return Some(self.say(&open, None, now));
         };
         if random.per_mille(KEEP_ALIVE) {

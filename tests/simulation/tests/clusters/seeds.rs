@@ -68,7 +68,6 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/forwarders_wait_for_each_other.json"), FORWARDERS_WAIT_FOR_EACH_OTHER),
     (include_str!("plans/torn_write_waits_for_a_lost_server.json"), "a repair waited for a replaced server"),
     (include_str!("plans/unreadable_segment_is_not_sealed.json"), "the next segment was lost unnoticed"),
-    (include_str!("plans/expired_session_ends_a_call_early.json"), "a call timed out before its timeout"),
 ];
 
 /// The only server of a group was down. Two others filled their connections to each other with their own commands for that

@@ -77,7 +77,6 @@ impl ServerCluster {
             },
             Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
             Goal::Inspect => AdminRequest::Inspect { servers: self.wanted().len() },
-            Goal::SetSessionBudget => AdminRequest::SetSessionBudget(group),
             Goal::Backup => AdminRequest::Backup(format!("/backup-{}", self.now().as_micros())),
             Goal::Misdirected(request) => request.clone(),
         }
@@ -86,8 +85,7 @@ impl ServerCluster {
     fn begin_attempt(&mut self, number: usize) {
         let job = &self.operators.jobs[number];
         let (request, via, began) = (self.request(job), job.via, self.now());
-        let is_of_group =
-            matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. } | Goal::SetSessionBudget);
+        let is_of_group = matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. });
         let group = if is_of_group { job.group } else { 0 };
         let backup = if let AdminRequest::Backup(path) = &request {
             let shared = self.context.lock();

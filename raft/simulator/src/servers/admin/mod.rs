@@ -55,7 +55,6 @@ pub(super) enum Goal {
         new: usize,
     },
     BalanceLeaders,
-    SetSessionBudget,
     Inspect,
     Backup,
     /// Nothing: the request must fail.
@@ -230,7 +229,6 @@ impl ServerCluster {
             }
             AdminOp::MoveReplica(target) => self.prepare_move(group, target, overview)?,
             AdminOp::BalanceLeaders => Goal::BalanceLeaders,
-            AdminOp::SetSessionBudget => Goal::SetSessionBudget,
             AdminOp::Inspect => Goal::Inspect,
             AdminOp::Backup => Goal::Backup,
             AdminOp::Misdirected(choice) => {

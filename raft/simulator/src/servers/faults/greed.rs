@@ -1,4 +1,4 @@
-//! A greedy client exhausts a small budget for sessions. Nothing else fails meanwhile.
+//! A greedy client opens many sessions. Nothing else fails meanwhile.
 
 use std::{
     net::IpAddr,
@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{SessionUsage, typed::CallError};
+use quorate::typed::CallError;
 
 use crate::{
     counts::Count,
-    os,
-    plan::{AdminOp, Via},
     servers::{
         ServerCluster, Step,
         api::{self, Request},
@@ -22,13 +20,10 @@ use crate::{
         ledger::{Command, View},
         require, workload,
     },
-    violation::{BrokenGuarantee, ensure},
 };
 
-/// The greedy client opens more sessions, and asks for more bytes, than the budget of a simulation has room for.
+/// The greedy client opens this many sessions.
 const SESSIONS: usize = 40;
-const LARGE_REPLIES: usize = 8;
-const LARGE_REPLY_BYTES: usize = 20_000;
 
 /// The reply of the modest client is not so small that the servers would keep it in any case.
 const MODEST_REPLY_BYTES: usize = 1_000;
@@ -39,33 +34,24 @@ const APPLIED: Duration = Duration::from_millis(500);
 /// Other clients may still open this many sessions, for commands that they have sent before they became idle.
 const LATE_SESSIONS: u64 = 4;
 
-/// Checks what the guide says about the parts of the budget.
-pub(in crate::servers) fn check_budget(usage: SessionUsage) -> Result<(), BrokenGuarantee> {
-    let is_kept = usage.session_bytes <= usage.budget / 8;
-    ensure(is_kept, "the budget for sessions", || format!("{usage:?}"))
-}
-
 impl ServerCluster {
-    /// Lets a greedy client exhaust the budget while a modest one has lost a reply. The modest one must still get that
+    /// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get that
     /// reply, and the sessions of the greedy one must be closed when it exits.
     pub(super) fn greedy_client(&mut self) -> Step {
-        require(!workload::exists(), "the budget is not small")?;
+        require(!workload::exists(), "the commands of a workload are not those of the ledger")?;
         self.heal()?;
-        // The budget has room for only one client that is not modest.
+        // Other clients must not open sessions while these are counted.
         self.run_for(self.backlog_time())?;
-        self.complete_operations(0, &[AdminOp::SetSessionBudget], Via::Admin)?;
         let modest = self.lose_reply()?;
         let (before, addresses) = (self.open_sessions(), self.contact_addresses());
-        self.run_one_shot(0, "a greedy client", move |caller| exhaust_budget(caller, &addresses))?;
+        self.run_one_shot(0, "a greedy client", move |caller| open_many_sessions(caller, &addresses))?;
         modest.process.resume();
         self.await_one_shot(modest, "a modest client beside a greedy one")?;
         self.expect(|cluster| {
             let open = cluster.open_sessions();
             (open > before + LATE_SESSIONS).then(|| format!("{open} sessions are open instead of {before}"))
         })?;
-        if self.statuses().any(|status| status.sessions.is_some_and(|usage| usage.evictions > 0)) {
-            self.context.count(Count::GreedyClients);
-        }
+        self.context.count(Count::GreedyClients);
         self.network.is_unreliable = true;
         Ok(())
     }
@@ -98,7 +84,7 @@ impl ServerCluster {
     }
 }
 
-fn exhaust_budget(caller: &Caller, addresses: &[String]) -> Result<View, CallError> {
+fn open_many_sessions(caller: &Caller, addresses: &[String]) -> Result<View, CallError> {
     let connect =
         || api::remote_group(&api::connect(&caller.context.plan, addresses, None, Duration::MAX), None);
     let mut handles = Vec::new();
@@ -107,9 +93,5 @@ fn exhaust_budget(caller: &Caller, addresses: &[String]) -> Result<View, CallErr
         handle.send(Request::Call(Command::Append(caller.next_number())), Duration::MAX)?;
         handles.push(handle);
     }
-    let handle = connect();
-    let fetch = |_| handle.call_async(Command::Fetch(caller.next_number(), LARGE_REPLY_BYTES));
-    let _uncollected: Vec<_> = (0..LARGE_REPLIES).map(fetch).collect();
-    os::sleep(APPLIED);
     caller.append()
 }

@@ -4,14 +4,14 @@ use std::sync::{Arc, atomic::AtomicUsize};
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, LogIndex, TcpOptions,
+    GroupId, TcpOptions,
     internals::{Load, RawClient, Verdict},
     server::ServerConfig,
-    sessions::{SessionCommand, SessionId, SessionOptions},
+    sessions::{SessionCommand, SessionOptions},
     typed::CallError,
 };
 
-use super::*;
+use super::{repeated::proposal, *};
 
 const MIB: usize = 1 << 20;
 
@@ -219,26 +219,26 @@ fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
 }
 
 #[test]
-fn h16_a_connection_that_invents_clients_has_only_one_share_of_the_session_budget() {
+fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
+    const SESSIONS_MAX: u64 = 32_768;
     let setup = Setup::new(Costly::default(), |_| {});
-    // This is enough for 32 sessions.
-    setup.server.set_session_budget(64 << 10).unwrap();
-    let [mut modest, mut greedy] =
-        [(); 2].map(|()| RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap());
-    let propose = |connection: &mut RawClient, command: SessionCommand| {
-        let command = command.encode();
-        connection
-            .send(0, &[&[1, 0, 0, 0, command.len().try_into().unwrap()], &command[..]].concat())
-            .unwrap();
-        format!("{:?}", connection.receive().unwrap().1)
-    };
-    let open = |client| SessionCommand::Open { nonce: 0, client, options: SessionOptions::default() };
-    let opened = propose(&mut modest, open(0));
-    let index = opened.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok()).unwrap();
-
-    (1..50).for_each(|client| assert!(propose(&mut greedy, open(client)).contains("Opened")));
-    let keep_alive = SessionCommand::KeepAlive(SessionId { index: LogIndex(index), nonce: 0 });
-    assert!(propose(&mut modest, keep_alive).contains("KeptAlive"));
+    let mut greedy = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
+    let open =
+        proposal(GroupId::MAIN, &SessionCommand::Open { nonce: 0, options: SessionOptions::default() });
+    for _ in 0..SESSIONS_MAX / 256 {
+        (0..256).for_each(|_| greedy.send(0, &open).unwrap());
+        (0..256).for_each(|_| assert!(greedy.receive_load().unwrap()));
+    }
+    let runs = setup.runs();
+    setup.modest.call(Cost::FREE).unwrap();
+    assert_eq!(setup.runs(), runs + 1);
+    wait_until("the modest client has lost its session, and displaced another", || {
+        setup
+            .server
+            .status()
+            .session_usage
+            .is_some_and(|usage| usage.sessions == SESSIONS_MAX && usage.evictions >= 2)
+    });
 }
 
 #[test]

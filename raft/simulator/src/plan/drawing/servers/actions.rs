@@ -345,20 +345,10 @@ impl Drawing<'_> {
     }
 
     fn group_op(&mut self) -> AdminOp {
-        use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, SetSessionBudget, Transfer};
+        use AdminOp::{BalanceLeaders, CreateGroup, MoveReplica, RemoveGroup, Transfer};
         let target = self.target();
         let (moved, transfer) = (MoveReplica(target), Transfer(self.machine()));
-        self.pick(&[
-            CreateGroup,
-            RemoveGroup,
-            RemoveGroup,
-            moved,
-            moved,
-            moved,
-            transfer,
-            BalanceLeaders,
-            SetSessionBudget,
-        ])
+        self.pick(&[CreateGroup, RemoveGroup, RemoveGroup, moved, moved, moved, transfer, BalanceLeaders])
     }
 
     /// Creates a group again that is removed now. Often a server misses the removal.

@@ -1,4 +1,4 @@
-//! Tests that greedy clients exhaust only their own share of the budget.
+//! Tests which sessions end and which responses are discarded when the table is full.
 
 use std::io::Read;
 
@@ -7,7 +7,9 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use super::{
-    super::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions},
+    super::{
+        SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions, table::Limits,
+    },
     bytes_of,
 };
 use crate::{
@@ -15,10 +17,9 @@ use crate::{
     state_machine::{RestoreError, SessionUsage, StateMachine, Timestamp},
 };
 
-/// Sessions get 128 KiB of this, which is enough for 64 of them.
-const BUDGET: u64 = 1 << 20;
-const MODEST: u64 = 1;
-const GREEDY: u64 = 2;
+/// This has room for the records of 512 commands.
+const LIMITS: Limits = Limits { sessions: 64, response_bytes: 128 << 10 };
+const EXPIRED: SessionResponse<Bytes> = SessionResponse::Refused(SessionRefusal::Expired);
 const DISCARDED: SessionResponse<Bytes> = SessionResponse::Refused(SessionRefusal::ResponseDiscarded);
 
 /// Responds with as many bytes as the command names, and `padding` more.
@@ -55,7 +56,7 @@ struct Replica(Sessions<Filler>, LogIndex);
 impl Replica {
     fn new(padding: usize) -> Self {
         let mut replica = Self(Sessions::new(Filler { padding, applied: Vec::new() }), LogIndex::ZERO);
-        assert_eq!(replica.apply(&SessionCommand::SetBudget(BUDGET)), SessionResponse::Done);
+        replica.0.table.limits = LIMITS;
         replica
     }
 
@@ -64,7 +65,10 @@ impl Replica {
         let timestamp = Timestamp { term: Term(1), elapsed_ms: self.1.0 };
         let response = self.0.apply(self.1, &Sessions::<Filler>::stamp(command.encode(), timestamp));
         let usage = self.usage();
-        assert!(usage.session_bytes <= BUDGET / 8, "{usage:?}");
+        assert!(
+            usage.sessions <= LIMITS.sessions as u64 && usage.response_bytes <= LIMITS.response_bytes,
+            "{usage:?}"
+        );
         response
     }
 
@@ -72,14 +76,15 @@ impl Replica {
         matches!(self.apply(command), SessionResponse::Applied(_))
     }
 
-    fn open(&mut self, client: u64) -> SessionId {
-        let SessionResponse::Opened(id) = self.apply(&open(client)) else { panic!("not opened") };
+    fn open(&mut self) -> SessionId {
+        let SessionResponse::Opened(id) = self.apply(&open()) else { panic!("not opened") };
         id
     }
 
     fn restart(&mut self) {
         let snapshot = bytes_of(&self.0.snapshot());
         self.0.restore(&mut &snapshot[..]).unwrap();
+        self.0.table.limits = LIMITS;
     }
 
     fn usage(&self) -> SessionUsage {
@@ -91,8 +96,8 @@ impl Replica {
     }
 }
 
-fn open(client: u64) -> SessionCommand {
-    SessionCommand::Open { nonce: 0, client, options: SessionOptions::default() }
+fn open() -> SessionCommand {
+    SessionCommand::Open { nonce: 0, options: SessionOptions::default() }
 }
 
 fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
@@ -102,37 +107,45 @@ fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {
 #[test]
 fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
     let mut replica = Replica::new(0);
-    let (modest, greedy) = (replica.open(MODEST), replica.open(GREEDY));
-    let modest = [call(modest, 0, 5_000)];
-    let greedy = (1..20).map(|number| call(greedy, number, 100_000));
-    let greedy: Vec<_> = greedy.collect();
-    assert!(modest.iter().chain(&greedy).all(|command| replica.is_answered(command)));
+    let (modest, greedy) = (replica.open(), replica.open());
+    let modest = call(modest, 0, 5_000);
+    let greedy: Vec<_> = (1..20).map(|number| call(greedy, number, 100_000)).collect();
+    assert!(replica.is_answered(&modest) && greedy.iter().all(|command| replica.is_answered(command)));
     assert!(replica.usage().evictions > 0);
     replica.restart();
-    assert!(modest.iter().all(|command| replica.is_answered(command)));
+    assert!(replica.is_answered(&modest));
     assert!(greedy[..4].iter().all(|command| replica.apply(command) == DISCARDED));
     assert_eq!(replica.applied().len(), 20);
 }
 
 #[test]
-fn a_client_with_very_many_sessions_loses_only_its_own() {
+fn the_least_recently_used_session_ends_first_and_its_command_is_not_applied_again() {
     let mut replica = Replica::new(0);
-    let modest = call(replica.open(MODEST), 0, 1_000);
-    assert!(replica.is_answered(&modest));
-    let greedy: Vec<_> = (0..1_000).map(|_| replica.open(GREEDY)).collect();
-    assert!(replica.is_answered(&modest));
-    assert_eq!(replica.applied().len(), 1);
-    assert_eq!(replica.apply(&call(greedy[0], 0, 0)), SessionResponse::Refused(SessionRefusal::Expired));
-    let newcomer = call(replica.open(3), 0, 0);
-    assert!(replica.is_answered(&newcomer) && replica.is_answered(&call(greedy[999], 0, 0)));
+    let calls: Vec<_> = (0..LIMITS.sessions).map(|_| call(replica.open(), 0, 0)).collect();
+    assert!(calls.iter().rev().all(|command| replica.is_answered(command)));
+    replica.restart();
+    replica.open();
+    let (last, others) = calls.split_last().unwrap();
+    assert_eq!(replica.apply(last), EXPIRED);
+    assert!(others.iter().all(|command| replica.is_answered(command)));
+    assert_eq!(replica.applied().len(), LIMITS.sessions);
+}
+
+#[test]
+fn a_client_that_acknowledges_nothing_cannot_exceed_the_limit_with_small_responses() {
+    let mut replica = Replica::new(0);
+    let session = replica.open();
+    assert!((0..=512).all(|sequence| replica.is_answered(&call(session, sequence, 1))));
+    assert_eq!(replica.apply(&call(session, 0, 1)), EXPIRED);
+    assert_eq!(replica.applied().len(), 513);
 }
 
 #[test]
 fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
     let mut replica = Replica::new(0);
-    let modest = call(replica.open(MODEST), 0, 1_000);
-    for crashed in 100..1_000 {
-        replica.open(crashed);
+    let modest = call(replica.open(), 0, 1_000);
+    for _ in 0..1_000 {
+        replica.open();
         assert!(replica.is_answered(&modest));
     }
     assert_eq!(replica.applied().len(), 1);
@@ -143,12 +156,12 @@ fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
 fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
     let mut random = Pcg64::seed_from_u64(1);
     let mut replicas = [0, 0, 3_000].map(Replica::new);
-    let mut sessions = vec![SessionId { index: LogIndex(2), nonce: 0 }];
+    let mut sessions = vec![SessionId { index: LogIndex(1), nonce: 0 }];
     for step in 0..6_000 {
-        let (client, bytes) = (random.random_range(0..5), 1 << random.random_range(0..16));
+        let bytes = 1 << random.random_range(0..16);
         let session = sessions[sessions.len() - 1 - random.random_range(0..sessions.len().min(60))];
         let command = match random.random_range(0..100) {
-            0..10 => open(client),
+            0..10 => open(),
             10 => SessionCommand::Close(session),
             11..20 => {
                 let sequence = random.random_range(0..30);
@@ -170,5 +183,5 @@ fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
     assert!(updated.usage().evictions > steady.usage().evictions);
     steady.1 = LogIndex(10_000_000);
     assert_eq!(steady.apply(&SessionCommand::PassTime), SessionResponse::Done);
-    assert_eq!(steady.usage().session_bytes, 0);
+    assert_eq!(steady.usage().response_bytes, 0);
 }
