@@ -144,8 +144,8 @@ pub trait StateMachine: Send + 'static {
         command
     }
 
-    /// Returns how much of their budget the [sessions](crate::sessions) use, if there are any. The node calls this
-    /// after each batch of commands, for its status and its warnings.
+    /// Returns what the [sessions](crate::sessions) store, if there are any. The node calls this
+    /// after each batch of commands, for its status.
     fn session_usage(&self) -> Option<SessionUsage> {
         None
     }
@@ -325,42 +325,16 @@ impl Timestamp {
     }
 }
 
-/// How much of [the budget](crate::sessions#the-budget) the sessions and keys of a group use.
+/// How much of [their limits](crate::sessions#limits) the sessions of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SessionUsage {
-    /// The budget, in bytes.
-    pub budget: u64,
     /// The number of open sessions.
     pub sessions: u64,
-    /// The bytes that they use, with their responses.
-    pub session_bytes: u64,
-    /// The number of keys of [`call_once`](crate::sessions::Session::call_once) whose lifetime has not ended.
-    pub keys: u64,
-    /// The bytes that they use, with their responses.
-    pub key_bytes: u64,
+    /// The bytes that their stored responses count as.
+    pub response_bytes: u64,
     /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
     pub evictions: u64,
-}
-
-impl SessionUsage {
-    /// Returns the part of the budget that is for keys, in bytes. The rest is for sessions.
-    #[must_use]
-    pub const fn key_budget(self) -> u64 {
-        self.budget - self.budget / 8
-    }
-
-    /// Returns how much of their part the keys use, in percent.
-    #[must_use]
-    pub fn keys_used_percent(self) -> u64 {
-        self.key_bytes.saturating_mul(100) / self.key_budget().max(1)
-    }
-
-    /// Returns whether the keys use at least three quarters of their part, so that an operator should raise the budget.
-    #[must_use]
-    pub fn is_high(self) -> bool {
-        self.keys_used_percent() >= 75
-    }
 }
 
 /// The error for a command that this version of the state machine does not know: see [`StateMachine::check`].

@@ -28,10 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: u64 = 10;
 const CLIENTS: u64 = 4;
 
-/// The sessions of clients that vanish stay for ten minutes. The budget lets them reach their limit much earlier.
-const SESSION_BUDGET: u64 = 1 << 20;
-const KEY_LIFETIME: Duration = Duration::from_secs(10);
-
 /// What is measured, and by how much it may grow. Each server keeps a few bytes for each group that was removed.
 const RESOURCES: [(&str, u64); 4] =
     [("memory, KiB", 1_024), ("descriptors", 4), ("threads", 3), ("disk, KiB", 512)];
@@ -67,7 +63,6 @@ pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
     let addresses = servers.member_addresses();
     let steady = connect(&addresses);
     steady.call(Command::Swap { register: 0, value: 0 })?;
-    admin(&addresses).set_session_budget(None, SESSION_BUDGET)?;
 
     let (begin, mut report) = (Instant::now(), Report(vec![Vec::new(); 3]));
     for round in 0.. {
@@ -124,7 +119,6 @@ fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
     let group = client.group::<Registers>(group_name(round.saturating_sub(2 + number)));
     for group in [&**client, &group] {
         group.call(write)?;
-        group.with_key_lifetime(KEY_LIFETIME).call_once(format!("{round}-{number}"), write)?;
         let seen = group.query(read)?;
         drop(group.watch_async(read, &seen));
     }

@@ -36,12 +36,6 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
-/// Returns the budget for sessions and keys that operators set. It has room for about 25 sessions, unless the checks of a
-/// user's workload would have to expect that.
-fn session_budget() -> u64 {
-    if workload::exists() { 512 << 20 } else { 512 << 10 }
-}
-
 /// The seed chooses one of these budgets for the memory of clients. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
 
@@ -70,8 +64,6 @@ pub(super) enum Bootstrap {
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Call(Command),
-    /// Appends the command with this number, which is also its key.
-    CallOnce(u64),
     Query(Consistency, Command),
     /// Reads with a closure.
     Read,
@@ -102,7 +94,6 @@ pub(super) enum AdminRequest {
         new: String,
     },
     BalanceLeaders,
-    SetSessionBudget(Option<String>),
     /// Asks for all reports, and fails unless this many servers answer.
     Inspect {
         servers: usize,
@@ -275,9 +266,6 @@ pub(super) fn administer(
         AdminRequest::RemoveGroup(name) => admin.remove_group(name),
         AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
-        AdminRequest::SetSessionBudget(group) => {
-            return admin.set_session_budget(group.as_deref(), session_budget());
-        }
         AdminRequest::Inspect { servers } => {
             admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
             return have_answered(
@@ -384,16 +372,13 @@ impl<S: AnyLedger> Handle for Group<S> {
             Request::Query(_, command) => *command == Command::BackgroundGet,
             Request::Read => true,
             Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
-            Request::Call(_) | Request::CallOnce(_) => false,
+            Request::Call(_) => false,
         };
         let group = self.with_timeout(timeout);
         let group = if in_background { group.with_background_reads() } else { group };
         let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
         match request {
             Request::Call(command) => group.call(known::<S>(command)?),
-            Request::CallOnce(number) => {
-                group.call_once(number.to_string(), known::<S>(Command::Append(number))?)
-            }
             Request::Query(consistency, command) => {
                 group.with_consistency(consistency).query(known::<S>(command)?)
             }
@@ -431,9 +416,6 @@ impl<S: AnyLedger> Handle for Group<S> {
         Some(match request {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
             AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
-            AdminRequest::SetSessionBudget(_) => {
-                self.set_session_budget(session_budget()).map_err(|_| OperationError::Aborted)
-            }
             _ => return None,
         })
     }

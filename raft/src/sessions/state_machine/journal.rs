@@ -1,6 +1,6 @@
 //! The changes of the table of sessions, for a state machine that commits often.
 //!
-//! The table may have a million keys, so a commit does not store all of it. It stores the commands since the previous
+//! The table may have many megabytes, so a commit does not store all of it. It stores the commands since the previous
 //! commit without their payloads, and their responses. After a restart, these commands are applied to the last
 //! [complete table](snapshot) again, by the same code as the first time.
 //!
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn changes_of_every_version_can_be_replayed() {
-        let open = SessionCommand::Open { nonce: 9, client: 3, options: SessionOptions::default() };
+        let open = SessionCommand::Open { nonce: 9, options: SessionOptions::default() };
         let (mut journal, mut bytes) = (Journal::<Bytes>::after(&[]), Vec::new());
         journal.push(LogIndex(5), &open.encode(), 0, None);
         journal.write(&mut bytes).unwrap();

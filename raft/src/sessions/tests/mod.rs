@@ -1,6 +1,6 @@
 //! Tests of sessions: single cases, and a comparison with a model.
 
-mod budget;
+mod limits;
 mod model;
 mod random;
 mod routes;
@@ -18,7 +18,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions};
+use super::{
+    SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions, StoredResponse,
+    table::Limits,
+};
 use crate::{
     consensus::{LogIndex, SnapshotWriter, Term},
     state_machine::{RestoreError, StateMachine, Timestamp},
@@ -93,16 +96,24 @@ fn bytes_of(snapshot: &SnapshotWriter) -> Vec<u8> {
 
 /// A state machine, the index of the last entry that it has applied, and the leader's time.
 #[derive(Default)]
-struct Replica {
-    sessions: Sessions<Tally>,
+struct ReplicaOf<S: StateMachine<Response: StoredResponse>> {
+    sessions: Sessions<S>,
     index: LogIndex,
     time: Timestamp,
 }
 
-impl Replica {
-    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<u64> {
+type Replica = ReplicaOf<Tally>;
+
+impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
+    fn with_limits(state_machine: S, limits: Limits) -> Self {
+        let mut sessions = Sessions::new(state_machine);
+        sessions.table.limits = limits;
+        Self { sessions, ..Self::default() }
+    }
+
+    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<S::Response> {
         self.index = self.index.next();
-        self.sessions.apply(self.index, &Sessions::<Tally>::stamp(command.encode(), self.time))
+        self.sessions.apply(self.index, &Sessions::<S>::stamp(command.encode(), self.time))
     }
 
     /// Sets the timestamp of the next commands.
@@ -113,17 +124,20 @@ impl Replica {
 
     /// Replaces the state machine with a new one that is restored from a snapshot, as after a restart.
     fn restart(&mut self) {
-        let snapshot = bytes_of(&self.sessions.snapshot());
+        let (snapshot, limits) = (bytes_of(&self.sessions.snapshot()), self.sessions.table.limits);
         self.sessions = Sessions::default();
         self.sessions.restore(&mut &snapshot[..]).unwrap();
+        self.sessions.table.limits = limits;
     }
 
     fn open(&mut self, options: SessionOptions) -> SessionId {
-        let response = self.apply(&SessionCommand::Open { nonce: 7, client: 0, options });
-        let SessionResponse::Opened(id) = response else { panic!("not opened: {response:?}") };
+        let response = self.apply(&SessionCommand::Open { nonce: 7, options });
+        let SessionResponse::Opened(id) = response else { panic!("not opened") };
         id
     }
+}
 
+impl Replica {
     fn times(&self, command: &'static str) -> u64 {
         self.sessions.query(command.into())
     }
@@ -137,16 +151,6 @@ fn options() -> SessionOptions {
 /// on.
 fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'static str) -> SessionCommand {
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
-}
-
-/// Returns a command with a key that is remembered for a second.
-fn once(key: &'static str, command: &'static str) -> SessionCommand {
-    SessionCommand::Once {
-        client: 0,
-        lifetime: Duration::from_secs(1),
-        key: key.into(),
-        command: command.into(),
-    }
 }
 
 const EXPIRED: SessionResponse<u64> = SessionResponse::Refused(SessionRefusal::Expired);
@@ -250,42 +254,6 @@ fn a_command_without_a_session_is_applied_each_time() {
 }
 
 #[test]
-fn a_command_with_a_key_is_applied_once_for_as_long_as_the_key_is_remembered() {
-    let mut replica = Replica::default();
-    assert_eq!(replica.at(1, 5_000).apply(&once("order 7", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("order 8", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.at(1, 5_500).apply(&once("order 7", "cancel")), SessionResponse::Applied(1));
-    replica.restart();
-    assert_eq!(replica.at(1, 6_000).apply(&once("order 7", "pay")), SessionResponse::Applied(1));
-    assert_eq!((replica.times("pay"), replica.times("cancel")), (2, 0));
-    let forgotten = replica.at(1, 6_001).apply(&once("order 7", "pay"));
-    assert_eq!(forgotten, SessionResponse::Applied(3));
-
-    let key = Bytes::from(vec![b'k'; 257]);
-    let lifetime = Duration::from_millis(1_000);
-    let too_long = |key| SessionCommand::Once { client: 0, lifetime, key, command: "long".into() };
-    let refused = SessionResponse::Refused(SessionRefusal::KeyTooLong);
-    assert_eq!(replica.apply(&too_long(key.clone())), refused);
-    assert_eq!(replica.apply(&too_long(key.slice(..256))), SessionResponse::Applied(4));
-}
-
-#[test]
-fn the_budget_of_keys_is_replicated_and_a_lower_one_forgets_no_key() {
-    let mut replica = Replica::default();
-    let (full, done) = (SessionResponse::Refused(SessionRefusal::TooManyKeys), SessionResponse::Done);
-    assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(1)), done);
-    replica.restart();
-    assert_eq!(replica.sessions.session_usage().map(|usage| (usage.keys, usage.budget)), Some((2, 1)));
-    assert_eq!(replica.apply(&once("three", "pay")), full);
-    assert_eq!(replica.apply(&once("one", "pay")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&once("two", "pay")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(2_000)), done);
-    assert_eq!(replica.apply(&once("three", "pay")), SessionResponse::Applied(3));
-}
-
-#[test]
 fn damaged_commands_are_answered_so_and_given_to_nobody() {
     let mut sessions = Sessions::<Tally>::default();
     for damaged in ["", "\x31", "\x32\x01"] {
@@ -300,7 +268,7 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 #[test]
 fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
     let mut sessions = Sessions::<Tally>::default();
-    for newer in ["\x2f", "\x38", "hello"] {
+    for newer in ["\x2f", "\x36", "hello"] {
         assert!(Sessions::<Tally>::check(&newer.into()).is_err(), "{newer:?}");
         assert!(sessions.try_apply(LogIndex(1), &newer.into()).is_err(), "{newer:?}");
     }
@@ -326,6 +294,5 @@ fn options_of_nothing_are_taken_for_one() {
     let least = SessionOptions { timeout: Duration::MAX, window: 0 };
     let session = replica.at(1, u64::MAX).open(least);
     assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&SessionCommand::SetBudget(0)), SessionResponse::Done);
     assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
 }

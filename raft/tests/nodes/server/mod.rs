@@ -14,6 +14,7 @@ mod log_messages;
 mod members;
 mod on_disk;
 mod recovery;
+mod repeated;
 mod take_over;
 mod time;
 
