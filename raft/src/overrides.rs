@@ -28,6 +28,8 @@ pub struct Overrides {
     /// The time after a commit at which a state on disk is made durable. Nothing that was acknowledged depends on this,
     /// because the log has the commands.
     pub sync_state_after: Duration,
+    /// Replaces the limits of a server for the sessions of a group, and for the bytes of their replies.
+    pub session_limits: Option<(usize, u64)>,
 
     // In `TcpOptions`:
     /// The maximum time between two attempts to connect. The first pause is a fortieth of it.
@@ -54,6 +56,7 @@ impl Default for Overrides {
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 4,
             sync_state_after: Duration::from_secs(1),
+            session_limits: None,
             max_backoff: Duration::from_secs(2),
             incarnations_in_memory: false,
             log_seed: None,

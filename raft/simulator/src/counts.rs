@@ -144,7 +144,7 @@ counts! {
     SlowQueries = "faults: queries that blocked a state machine or a thread for reads",
     Overloads = "faults: clients that overloaded a server",
     LogsBlocked = "faults: loggers that block for good",
-    GreedyClients = "greedy clients that opened many sessions",
+    GreedyClients = "greedy clients that caused evictions of sessions",
     LargeCommands = "large commands on slow links",
     QuietPeriods = "periods without requests in which the log's time was checked",
     Comparisons = "groups whose digests were compared",

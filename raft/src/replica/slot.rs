@@ -205,8 +205,11 @@ fn start_node<S: State>(
     let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
     let supervisor =
         ReplicaSupervisor::new(&context.failures, &mut system, Arc::clone(initial), storage.reader());
-    let machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
+    let mut machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
     let GroupConfig { mut raft, node: options } = config.clone();
+    if let Some(limits) = options.overrides.session_limits {
+        machine.set_limits(limits);
+    }
     (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
     // Every server changes the metadata through its own replica. Without this, an operation on a follower never ends.
     raft.forward_proposals |= is_main;

@@ -15,7 +15,7 @@ use super::{
     format::FormatError,
     response::{SessionRefusal, SessionResponse, StoredResponse},
     snapshot,
-    table::{CommandId, Decision, Table},
+    table::{CommandId, Decision, Limits, Table},
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
@@ -47,6 +47,16 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
         Self { state_machine, table: Table::new(), journal: None }
     }
 
+    /// Lowers the limits for a test. All replicas must have the same ones.
+    pub(crate) const fn set_limits(&mut self, (sessions, response_bytes): (usize, u64)) {
+        self.table.limits = Limits { sessions, response_bytes };
+    }
+
+    fn replace_table(&mut self, mut table: Table<S::Response>) {
+        table.limits = self.table.limits;
+        (self.table, self.journal) = (table, None);
+    }
+
     /// Returns the inner state machine.
     #[must_use]
     pub fn state_machine(&self) -> &S {
@@ -59,7 +69,7 @@ impl<S: StateMachine<Response: StoredResponse>> Sessions<S> {
 
     /// Forgets all sessions, and the time. Returns the inner state machine, which the caller must reset too.
     pub(crate) fn reset(&mut self) -> &mut S {
-        (self.table, self.journal) = (Table::new(), None);
+        self.replace_table(Table::new());
         &mut self.state_machine
     }
 
@@ -249,7 +259,7 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
 
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
         let records = self.state_machine.recover()?;
-        let (table, outer) = journal::replay(&records).map_err(StateError::new)?;
+        let (table, outer) = journal::replay(&records, self.table.limits).map_err(StateError::new)?;
         self.table = table;
         self.journal = Some(Box::new(Journal::after(outer.last().map_or(&[], Vec::as_slice))));
         Ok(outer)
@@ -271,7 +281,7 @@ impl<S: StateMachine<Response: StoredResponse>> StateMachine for Sessions<S> {
         let mut buffered = BufReader::new(snapshot);
         let table = snapshot::read(&mut buffered)?;
         self.state_machine.restore(&mut buffered)?;
-        (self.table, self.journal) = (table, None);
+        self.replace_table(table);
         Ok(())
     }
 }

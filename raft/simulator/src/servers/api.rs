@@ -36,6 +36,12 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
+/// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds, unless the
+/// checks of a user's workload would have to expect that.
+pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
+    (!workload::exists() && Random::new(plan.seed, "sessions").per_mille(500)).then_some((25, 128 << 10))
+}
+
 /// The seed chooses one of these budgets for the memory of clients. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
 
@@ -208,6 +214,7 @@ fn builder<S: State>(context: &Context, directory: &str, address: &str) -> Serve
     Server::open(directory).listen(address).insecure().configure(|config| {
         (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
         config.tcp.secret = secret(&context.plan, Role::Server);
+        config.node.overrides.session_limits = session_limits(&context.plan);
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];

@@ -21,7 +21,7 @@ use crate::{
         SessionCommand, Sessions, StoredResponse,
         format::{FormatError, read_number, read_run, write_number, write_run},
         snapshot,
-        table::Table,
+        table::{Limits, Table},
     },
     state_machine::{ApplyError, RestoreError, StateError, StateMachine, response_of},
 };
@@ -82,8 +82,10 @@ impl<R: StoredResponse> Journal<R> {
 /// Returns the table after the commits with these metadata, and the rest of each of them.
 pub(super) fn replay<R: StoredResponse>(
     records: &[Vec<u8>],
+    limits: Limits,
 ) -> Result<(Table<R>, Vec<Vec<u8>>), RestoreError> {
     let (mut sessions, mut outer) = (Sessions::new(Recorded(None)), Vec::new());
+    sessions.table.limits = limits;
     for record in records {
         let mut input = &record[..];
         if let Some(changes) = input.strip_prefix(&[FORMAT]) {
@@ -92,7 +94,7 @@ pub(super) fn replay<R: StoredResponse>(
                 replay_command(&mut sessions, &mut input)?;
             }
         } else {
-            sessions.table = snapshot::read(&mut input)?;
+            sessions.replace_table(snapshot::read(&mut input)?);
         }
         outer.push(input.to_vec());
     }
@@ -147,6 +149,6 @@ mod tests {
         journal.push(LogIndex(5), &open.encode(), 0, None);
         journal.write(&mut bytes).unwrap();
         files::expect_today("session-changes-6", &[("open", bytes.clone())]);
-        assert_eq!(replay::<Bytes>(&[bytes]).unwrap().0.usage().sessions, 1);
+        assert_eq!(replay::<Bytes>(&[bytes], Table::<Bytes>::new().limits).unwrap().0.usage().sessions, 1);
     }
 }

@@ -1,4 +1,4 @@
-//! A greedy client opens many sessions. Nothing else fails meanwhile.
+//! A greedy client opens many sessions, and leaves large replies on the servers. Nothing else fails meanwhile.
 
 use std::{
     net::IpAddr,
@@ -13,6 +13,7 @@ use quorate::typed::CallError;
 
 use crate::{
     counts::Count,
+    os,
     servers::{
         ServerCluster, Step,
         api::{self, Request},
@@ -22,8 +23,10 @@ use crate::{
     },
 };
 
-/// The greedy client opens this many sessions.
+/// The greedy client opens more sessions, and asks for more bytes, than [small limits](api::session_limits) allow.
 const SESSIONS: usize = 40;
+const LARGE_REPLIES: usize = 8;
+const LARGE_REPLY_BYTES: usize = 20_000;
 
 /// The reply of the modest client is not so small that the servers would keep it in any case.
 const MODEST_REPLY_BYTES: usize = 1_000;
@@ -36,7 +39,7 @@ const LATE_SESSIONS: u64 = 4;
 
 impl ServerCluster {
     /// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get that
-    /// reply, and the sessions of the greedy one must be closed when it exits.
+    /// reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
     pub(super) fn greedy_client(&mut self) -> Step {
         require(!workload::exists(), "the commands of a workload are not those of the ledger")?;
         self.heal()?;
@@ -51,7 +54,9 @@ impl ServerCluster {
             let open = cluster.open_sessions();
             (open > before + LATE_SESSIONS).then(|| format!("{open} sessions are open instead of {before}"))
         })?;
-        self.context.count(Count::GreedyClients);
+        if self.statuses().any(|status| status.sessions.is_some_and(|usage| usage.evictions > 0)) {
+            self.context.count(Count::GreedyClients);
+        }
         self.network.is_unreliable = true;
         Ok(())
     }
@@ -70,7 +75,12 @@ impl ServerCluster {
             caller.append()?;
             senders.iter().for_each(|server| in_client.block(*server, own));
             has_blocked.store(true, Ordering::Relaxed);
-            caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES)))
+            let may_be_evicted = api::session_limits(&caller.context.plan).is_some();
+            match caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES))) {
+                // The history shows whether the command is applied twice.
+                Err(error) if may_be_evicted && error.may_have_taken_effect() => caller.append(),
+                result => result,
+            }
         });
         let has_begun = || is_blocked.load(Ordering::Relaxed) || modest.is_finished();
         self.expect(|_| (!has_begun()).then(|| "a modest client has no session".to_owned()))?;
@@ -93,5 +103,9 @@ fn open_many_sessions(caller: &Caller, addresses: &[String]) -> Result<View, Cal
         handle.send(Request::Call(Command::Append(caller.next_number())), Duration::MAX)?;
         handles.push(handle);
     }
+    let handle = connect();
+    let fetch = |_| handle.call_async(Command::Fetch(caller.next_number(), LARGE_REPLY_BYTES));
+    let _uncollected: Vec<_> = (0..LARGE_REPLIES).map(fetch).collect();
+    os::sleep(APPLIED);
     caller.append()
 }
