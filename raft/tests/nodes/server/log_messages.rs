@@ -80,25 +80,31 @@ fn a_healthy_start_is_told_in_five_lines() {
     expect_story(&log, beginnings);
 }
 
-/// Keeps the records that the crate `log` gets.
-struct Records;
-
-static RECORDS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-
-impl log::Log for Records {
-    fn enabled(&self, _: &log::Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &log::Record<'_>) {
-        RECORDS.lock().unwrap().push(format!("{} {}: {}", record.level(), record.target(), record.args()));
-    }
-
-    fn flush(&self) {}
-}
-
+#[cfg(feature = "tracing")]
 #[test]
 fn with_the_feature_tracing_a_server_that_was_given_no_logger_logs_to_tracing_and_so_to_log() {
+    /// Keeps the records that the crate `log` gets.
+    struct Records;
+
+    static RECORDS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+    impl log::Log for Records {
+        fn enabled(&self, _: &log::Metadata<'_>) -> bool {
+            true
+        }
+
+        fn log(&self, record: &log::Record<'_>) {
+            RECORDS.lock().unwrap().push(format!(
+                "{} {}: {}",
+                record.level(),
+                record.target(),
+                record.args()
+            ));
+        }
+
+        fn flush(&self) {}
+    }
+
     log::set_logger(&Records).unwrap();
     log::set_max_level(log::LevelFilter::Info);
     let data = tempfile::tempdir().unwrap();
