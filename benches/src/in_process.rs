@@ -1,7 +1,7 @@
 //! Measures three nodes with their threads in one process, as a client sees them: commits per second, and latency.
 //!
 //! The network only hands messages over within the process. The state machine only counts commands. So the
-//! result shows the costs of the library, its threads, and the storage that it is given.
+//! result shows the costs of the library and its threads.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Config, Handle, MemNetwork, Node, NodeId, Options, Outcome, StateRole, StorageWriter, Ticket};
+use quorate::{Config, Handle, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, StateRole, Ticket};
 use slog::{Discard, Logger, o};
 
 use crate::{Failure, counter::Counter, load::Load};
@@ -26,18 +26,15 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes, each with the storage that `storage` creates for these voters, and elects a leader.
+    /// Starts the nodes, with their logs in memory, and elects a leader.
     ///
     /// # Errors
     /// Fails if a node cannot be started, or if no leader is elected.
-    pub fn start<W: StorageWriter + 'static>(
-        options: &Options,
-        storage: impl Fn(Vec<NodeId>) -> W,
-    ) -> Result<Self, Failure> {
+    pub fn start(options: &Options) -> Result<Self, Failure> {
         let voters: Vec<_> = (1..=3).map(NodeId).collect();
         let network = MemNetwork::new();
         let start = |id: &NodeId| {
-            let (storage, logger) = (storage(voters.clone()), Logger::root(Discard, o!()));
+            let (storage, logger) = (MemStorage::with_voters(voters.clone()), Logger::root(Discard, o!()));
             let (config, transport) = (Config::new(*id, id.0), network.transport(*id));
             let node = Node::start(config, options.clone(), Counter::default(), storage, transport, logger)?;
             network.attach(*id, node.handle());

@@ -89,10 +89,20 @@ impl Failure {
     pub fn replay(&self) -> String {
         let seed = self.original.seed;
         match test_name() {
-            Some(test) => format!("QUORATE_SEED={seed} cargo test {test}"),
+            Some(test) => {
+                format!("QUORATE_SEED={seed} cargo test {}{test}", example_flags().unwrap_or_default())
+            }
             None => format!("QUORATE_SEED={seed} {}", env::args().collect::<Vec<_>>().join(" ")),
         }
     }
+}
+
+/// Returns the flags that select this program, if it is an example. `cargo test` does not find all their tests otherwise.
+fn example_flags() -> Option<String> {
+    let program =
+        env::current_exe().ok().filter(|path| path.parent().is_some_and(|at| at.ends_with("examples")))?;
+    let (name, _hash) = program.file_name()?.to_str()?.rsplit_once('-')?;
+    Some(format!("-p {} --all-features --example {name} ", env::var("CARGO_PKG_NAME").ok()?))
 }
 
 /// Returns the name of the current test, if this is one. The test runner names the thread of a test after it.

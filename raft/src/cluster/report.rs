@@ -51,10 +51,8 @@ impl Cluster {
     pub(crate) fn report(&self) -> ServerReport {
         let impaired = self.check_progress();
         let (status, context, named) = (self.main.node.status(), &self.context, self.named_statuses());
-        let (mut totals, mut connected) = (self.main.node.totals(), Vec::new());
+        let (totals, mut connected) = (self.main.node.totals(), Vec::new());
         for peer in context.transport.iter().flat_map(|transport| transport.statistics().peers()) {
-            totals.bytes_sent += peer.bytes_sent;
-            totals.bytes_received += peer.bytes_received;
             connected.extend(peer.is_connected.then_some(peer.node.0));
         }
         let failed = named.iter().filter_map(|(_, status)| status.failure.as_deref()).take(FAILURES_MAX);

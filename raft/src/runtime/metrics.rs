@@ -40,27 +40,10 @@ pub struct Totals {
     /// Commands that were applied and answered here. A follower counts the commands of its own clients. So the sum over
     /// all servers is the total of the cluster.
     pub commands: u64,
-    /// Commands that were refused, and had no effect.
-    pub refused: u64,
-    /// Commands with an unknown outcome: they may have taken effect or not.
-    pub unknown: u64,
     /// Queries that were answered.
     pub queries: u64,
-    /// Log entries that were applied.
-    pub entries_applied: u64,
-    /// Elections that the server has started in the main group.
-    pub elections: u64,
-    /// How often the server has learned of a leader of the main group: a new one, or the same one after a time without
-    /// a leader.
-    pub leader_changes: u64,
-    /// Bytes that were sent to other servers.
-    pub bytes_sent: u64,
-    /// Bytes that were received from other servers.
-    pub bytes_received: u64,
     /// The durations of commands, from the proposal on this server to the answer.
     pub command_times: Durations,
-    /// The durations of queries.
-    pub query_times: Durations,
 }
 
 impl NodeMetrics {
@@ -129,19 +112,10 @@ impl NodeMetrics {
         Ok(report)
     }
 
-    /// Returns the totals so far, except for elections and bytes, which are counted elsewhere.
+    /// Returns the totals so far.
     pub(super) fn totals(&self) -> Totals {
-        let [(_, commands), (_, refused), (_, unknown)] = self.commands.outcomes("applied");
-        Totals {
-            commands,
-            refused,
-            unknown,
-            queries: self.queries.applied.count(),
-            entries_applied: self.apply_entries.sum(),
-            command_times: self.commands.applied.durations(),
-            query_times: self.queries.applied.durations(),
-            ..Totals::default()
-        }
+        let command_times = self.commands.applied.durations();
+        Totals { commands: command_times.count(), queries: self.queries.applied.count(), command_times }
     }
 
     pub(super) fn describe(&self, page: &mut Page<'_>) {

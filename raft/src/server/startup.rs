@@ -121,7 +121,7 @@ impl Settings {
         if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
             return Err(ServerError::LearnerWithoutCluster);
         }
-        let service = JoinService::new(self.known_version);
+        let service = Arc::new(JoinService::default());
         let shared = Arc::clone(&service);
         let port = self.listen_with(move |request| shared.respond(request))?;
         if let (Some(port), Some(listen)) = (&port, &mut self.listen)
@@ -150,8 +150,9 @@ impl Settings {
         let own = NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().store) };
         let startup = &Startup::new(&self.config.tcp, self.timeout, &self.logger);
         let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
-        let mut join = Join { startup, directory, own, service, claimed_by, listens_for, last_error: None };
-        join.run(initial, members)
+        let (known, last_error) = (self.known_version, None);
+        Join { startup, directory, own, known, service, claimed_by, listens_for, last_error }
+            .run(initial, members)
     }
 }
 

@@ -27,12 +27,9 @@ pub struct Worker {
     failed: u64,
 }
 
-/// An answer that is wrong in itself.
+/// An error that no healthy server returns.
 #[derive(Debug)]
-pub enum Finding {
-    /// An error that no healthy server returns.
-    Strange(CallError),
-}
+pub struct Finding(CallError);
 
 impl Worker {
     /// Creates the client with this number, which begins with 1. It uses the cluster of these servers, and its groups.
@@ -111,7 +108,7 @@ fn outcome(result: Result<u64, CallError>) -> Result<Option<Result<u64, CallErro
         Ok(old) => Ok(Some(Ok(old))),
         Err(CallError::NotAccepted(_) | CallError::Unreachable(_)) => Ok(None),
         Err(error @ (CallError::TimedOut | CallError::Unknown(_))) => Ok(Some(Err(error))),
-        Err(error) => Err(Finding::Strange(error)),
+        Err(error) => Err(Finding(error)),
     }
 }
 
@@ -122,8 +119,6 @@ fn no_effect(result: Result<u64, CallError>) -> Result<Option<u64>, Finding> {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Strange(error) => write!(f, "a client was told: {error}"),
-        }
+        write!(f, "a client was told: {}", self.0)
     }
 }

@@ -142,7 +142,7 @@ fn destroy(
 ) -> End {
     let (addresses, options) = (test.servers.member_addresses(), test.options);
     let seed = test.seed.wrapping_add(u64::from(test.report.rounds));
-    // The cluster remembers the keys of clients from earlier rounds, so each client has its own number.
+    // Written values contain the client's number, so each round has new numbers.
     let first = u64::from(test.report.rounds) * options.clients;
     let worker = |number| Worker::new(number, &addresses, options.groups, seed, CLIENT_TIMEOUT);
     let mut workers: Vec<_> = (first..first + options.clients).map(worker).collect();

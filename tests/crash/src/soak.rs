@@ -40,6 +40,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[command(name = "cargo crash-test soak", bin_name = "cargo crash-test soak", long_about = None)]
 pub struct CommandLine {
     /// How long it runs. The first quarter is not judged, because buffers and logs grow to their sizes then.
+    /// The sessions of clients that have vanished stay for ten minutes, so a shorter run than the default judges their growth.
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
     pub minutes: u32,
     /// The time from the beginning of a round to that of the next one.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use quorate::{MemStorage, Options as NodeOptions};
+use quorate::Options as NodeOptions;
 use quorate_benches::in_process::Cluster;
 
 use super::openraft;
@@ -54,7 +54,7 @@ impl IdleNodes {
         let time = Duration::from_millis(self.milliseconds);
         let costs = match self.side {
             Side::Quorate => {
-                let start = |_| Cluster::start(&NodeOptions::default(), MemStorage::with_voters);
+                let start = |_| Cluster::start(&NodeOptions::default());
                 let clusters = (0..self.clusters).map(start).collect::<Result<Vec<_>, _>>()?;
                 let costs = costs(before, time)?;
                 // They end with this process. To stop them in good order, leaders would first hand over, one after another.

@@ -25,7 +25,7 @@ mod openraft;
 
 use std::{fmt, time::Duration};
 
-use quorate::{MemStorage, Options as NodeOptions, runtime::ApplyOn};
+use quorate::{Options as NodeOptions, runtime::ApplyOn};
 use quorate_benches::{in_process::Cluster, load::Load};
 
 pub use self::idle::IdleNodes;
@@ -84,8 +84,7 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
 
 fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
     let never_blocks = NodeOptions { apply_on: ApplyOn::AnyThread, ..NodeOptions::default() };
-    let (ours, theirs) =
-        (Cluster::start(&never_blocks, MemStorage::with_voters)?, openraft::Cluster::start()?);
+    let (ours, theirs) = (Cluster::start(&never_blocks)?, openraft::Cluster::start()?);
     let turn = options.turn(TURN);
     let our_load = || match case {
         Case::One { outstanding } => ours.load(outstanding, turn),

@@ -110,7 +110,7 @@ pub enum ServerAction {
     /// a new server must get the state.
     LargeCommand,
     /// All faults end, and then one client opens many sessions, which must be closed when it exits. Another one, whose
-    /// connection broke before its reply arrived, must still get that reply.
+    /// connection broke before its reply arrived, must still get that reply, unless its session was evicted.
     GreedyClient,
     /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must keep up with
     /// the true time.
@@ -465,7 +465,7 @@ impl fmt::Display for AdminOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Join => f.write_str("let a server join"),
-            Self::Add => f.write_str("add a server"),
+            Self::Add => f.write_str("let a server join, and wait for it"),
             Self::JoinLearner => f.write_str("let a read replica join"),
             Self::Promote(target) => write!(f, "promote {}", machine(*target)),
             Self::Demote(target) => write!(f, "demote {}", machine(*target)),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
-    Startup, Wait,
+    PAUSE, Startup, Wait,
     bootstrap::{Bootstrap, Step},
 };
 use crate::{
@@ -15,9 +15,6 @@ use crate::{
     metadata::{Admission, InitialMember, NewMember},
     protocol::{BootstrapState, Request, Response, VersionSupport},
 };
-
-/// The shortest and the longest pause before the other servers are asked again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// The maximum number of states of other servers that are queued until this server processes them.
 const RECEIVED_MAX: usize = 64;
@@ -35,13 +32,13 @@ pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
 }
 
 /// Responds to other servers while this one does not belong to a cluster yet.
+#[derive(Default)]
 pub(crate) struct JoinService {
-    /// The latest version of the state that the program supports.
-    known: u32,
     inbox: Mutex<Inbox>,
 }
 
 /// The state of this server, and the messages of others.
+#[derive(Default)]
 struct Inbox {
     /// `None` until it is known whether this server creates a cluster or joins one.
     state: Option<BootstrapState>,
@@ -50,28 +47,15 @@ struct Inbox {
 }
 
 impl JoinService {
-    /// Returns the service of a server whose program supports the state up to version `known`.
-    pub(crate) fn new(known: u32) -> Arc<Self> {
-        let inbox = Inbox { state: None, received: Vec::new() };
-        Arc::new(Self { known, inbox: Mutex::new(inbox) })
-    }
-
     pub(crate) fn respond(&self, request: Request) -> Response {
+        let Request::Bootstrap { from, state, clock_ms } = request else { return Response::NoMember };
         let mut inbox = self.inbox.lock();
-        match request {
-            Request::Bootstrap { from, state, clock_ms } => {
-                // If the queue is full, drop the state. The other server will send it again.
-                if inbox.received.len() < RECEIVED_MAX {
-                    inbox.received.push((from, state, clock_ms));
-                }
-                let respond = |state| Response::Bootstrap { state, clock_ms: env::unix_millis() };
-                inbox.state.clone().map_or(Response::NoMember, respond)
-            }
-            Request::Versions(groups) => {
-                Response::Versions(vec![VersionSupport { known: self.known, needed: 1 }; groups.len()])
-            }
-            _ => Response::NoMember,
+        // If the queue is full, drop the state. The other server will send it again.
+        if inbox.received.len() < RECEIVED_MAX {
+            inbox.received.push((from, state, clock_ms));
         }
+        let respond = |state| Response::Bootstrap { state, clock_ms: env::unix_millis() };
+        inbox.state.clone().map_or(Response::NoMember, respond)
     }
 }
 
@@ -81,6 +65,8 @@ pub(crate) struct Join<'a> {
     pub(crate) directory: &'a mut DataDir,
     /// This server, as it asks to be registered if it joins.
     pub(crate) own: NewMember,
+    /// The latest version of the state that the program supports.
+    pub(crate) known: u32,
     pub(crate) service: Arc<JoinService>,
     /// Returns the id of the cluster whose node has tried to connect to this server as one of its members, if there is
     /// one.
@@ -125,7 +111,7 @@ impl Join<'_> {
             created_ms: identity.created_ms,
         };
         let mut bootstrap = Bootstrap::new(own, addresses, bound)?;
-        let mut wait = self.startup.begin_wait(PAUSE);
+        let mut wait = self.startup.begin_wait();
         loop {
             self.service.inbox.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
@@ -195,7 +181,7 @@ impl Join<'_> {
     /// Joins the cluster to which the servers at `members` belong.
     fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
         self.service.inbox.lock().state = Some(BootstrapState::Joining);
-        let mut wait = self.startup.begin_wait(PAUSE);
+        let mut wait = self.startup.begin_wait();
         let what = format!(
             "a server of the cluster to let this one join: check that a majority of its servers is running, and that \
             this server can reach {}",
@@ -203,7 +189,7 @@ impl Join<'_> {
         );
         loop {
             for address in members {
-                if let Some(admission) = self.ask_to_join(address, self.own.clone())? {
+                if let Some(admission) = self.ask_to_join(address)? {
                     return Ok(admission);
                 }
             }
@@ -212,11 +198,7 @@ impl Join<'_> {
     }
 
     /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
-    fn ask_to_join(
-        &mut self,
-        address: &str,
-        new_member: NewMember,
-    ) -> Result<Option<Admission>, ServerError> {
+    fn ask_to_join(&mut self, address: &str) -> Result<Option<Admission>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
         let Some(Response::Versions(versions)) =
             self.call(address, &Request::Versions(vec![GroupId::MAIN]))?
@@ -224,8 +206,10 @@ impl Join<'_> {
             return Ok(None);
         };
         let needed = versions.first().map_or(1, |version| version.needed);
-        ProgramTooOld::check(VersionSupport { known: self.service.known, needed })?;
-        match self.call(address, &Request::Join { new_member, clock_ms: env::unix_millis() })? {
+        ProgramTooOld::check(VersionSupport { known: self.known, needed })?;
+        match self
+            .call(address, &Request::Join { new_member: self.own.clone(), clock_ms: env::unix_millis() })?
+        {
             Some(Response::Admitted(admission)) => Ok(Some(admission)),
             Some(Response::Failed(reason)) => {
                 Err(JoinError::Refused { address: address.to_owned(), reason }.into())

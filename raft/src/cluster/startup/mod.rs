@@ -22,6 +22,9 @@ use crate::{
 /// The timeout for the response of another server. It is longer than an election.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The shortest and the longest pause before the other servers are asked again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
 /// How a server that is starting talks to the others.
 pub(crate) struct Startup {
     pool: Arc<ConnectionPool>,
@@ -49,9 +52,8 @@ impl Startup {
         block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT))
     }
 
-    /// Begins a wait with this shortest and longest pause between two attempts.
-    fn begin_wait(&self, pauses: (Duration, Duration)) -> Wait<'_> {
-        let pauses = Backoff::new(pauses.0, pauses.1, env::random_u64());
+    fn begin_wait(&self) -> Wait<'_> {
+        let pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
         Wait {
             startup: self,
             since: Instant::now(),

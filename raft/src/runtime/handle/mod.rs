@@ -376,9 +376,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Returns totals since the node was started, for all nodes of its [`Host`](crate::runtime::Host) together.
     pub(crate) fn totals(&self) -> Totals {
-        let (status, totals) = (self.senders.shared.status(), self.senders.shared.metrics.totals());
-        let (elections, leader_changes) = (status.core.elections.begun, status.counters.leader_changes);
-        Totals { elections, leader_changes, ..totals }
+        self.senders.shared.metrics.totals()
     }
 
     /// Returns the reason why the node has stopped, or `None` while it is running.

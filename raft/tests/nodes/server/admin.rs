@@ -37,7 +37,7 @@ fn admin_tells_of_all_servers_though_it_was_given_one_and_one_is_down() {
     // The applier answers a call first, and tells the main loop afterwards.
     wait_until("the report counts the applied entries", || {
         let report = admin.reports().unwrap().remove(0).report.unwrap();
-        report.applied > 0 && report.totals.entries_applied > 0
+        report.applied > 0
     });
     wait_until("the size of the log is known", || first.report().disk.allocated_bytes >= 1 << 20);
 

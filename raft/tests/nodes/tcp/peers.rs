@@ -315,7 +315,7 @@ fn the_last_handle_may_be_dropped_by_a_message() {
     assert_eq!(statistics.transport().panics, 0);
 }
 
-/// The pings wait behind the message, which takes longer than the idle timeout.
+/// The pings wait behind the message, which takes longer than `TcpOptions::timeout`.
 #[test]
 fn a_large_message_arrives_over_a_slow_link() {
     let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));

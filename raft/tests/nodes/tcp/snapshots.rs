@@ -301,7 +301,7 @@ fn a_thread_that_panics_over_a_snapshot_reports_it_and_sends_the_next() {
     assert!(two.record(|record| arrived(record).is_some()));
 }
 
-/// A state machine that needs longer than the idle timeout for the first byte.
+/// A state machine that needs longer than `TcpOptions::timeout` for the first byte.
 struct Slow;
 
 impl SnapshotSource for Slow {

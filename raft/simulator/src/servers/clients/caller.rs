@@ -294,7 +294,7 @@ impl Caller {
             }
             Request::Call(command) => {
                 history.on_linearizable(view, before.latest + 1)?;
-                history.on_acknowledged(command.number().unwrap_or_default(), view)?;
+                history.on_acknowledged(command.number().unwrap_or_default(), view);
                 if self.context.plan.has_true_clocks() {
                     let sample = TimeSample { time: view.time, sent: before.time, answered: now };
                     history.on_time_sample(sample)?;

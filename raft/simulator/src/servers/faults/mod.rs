@@ -11,7 +11,7 @@
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `overload` | clients that are greedy, do not read, or vanish |
 //! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
-//! | `greed` | a greedy client opens many sessions, and a modest one must not notice it |
+//! | `greed` | a greedy client opens many sessions, and a modest one still gets its reply unless its session is evicted |
 //! | `idleness` | time passes and servers change while no client sends anything |
 //! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
 //! | `panics` | the state fails at a command, and an operator skips it |

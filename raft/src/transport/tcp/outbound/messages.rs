@@ -123,7 +123,7 @@ impl Link {
         end
     }
 
-    /// Writes messages, and sends three pings within the idle timeout of either side.
+    /// Writes messages, and sends three pings within the `timeout` of either side.
     fn write_loop(&self, limits: PeerLimits) -> io::Error {
         let ping_interval = self.shared.options.timeout.min(limits.idle) / 3;
         let mut next_ping = Deadline::after(Duration::ZERO);

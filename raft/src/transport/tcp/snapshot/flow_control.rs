@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-/// The minimum size of the window. If a link cannot carry this much within the idle timeout, the connection is
+/// The minimum size of the window. If a link cannot carry this much within `TcpOptions::timeout`, the connection is
 /// considered broken.
 const MIN_WINDOW: u64 = 16 << 10;
 const MAX_WINDOW: u64 = 4 << 20;
