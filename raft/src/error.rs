@@ -11,9 +11,9 @@ use crate::{
 
 /// The advice for a directory that a server cannot use any more. It must never say to delete the directory, because that
 /// may have the only copy of an entry.
-const TAKE_OVER: &str = "If the other servers have a leader, move this server's directory aside, and start the server at \
+const TAKE_OVER: &str = "If every group has a leader without this server, move its directory aside, and start it at \
     the same address with `join` and `take_over`. Keep the old directory until all groups are healthy, because a recovery \
-    may need it. If they cannot elect a leader, see the page `recovery` of the guide";
+    may need it. If a group cannot elect a leader, see the page `recovery` of the guide";
 
 /// The reasons why a server does not start, or does not keep running. Each message says what to do.
 #[derive(thiserror::Error)]
@@ -280,6 +280,9 @@ pub enum GroupError {
         "cannot find out whether the group {0} exists: check that this server and a majority of the servers are running, then try again"
     )]
     Undecided(String),
+    /// This server has stopped.
+    #[error("no group can be started, because this server has {0}")]
+    Stopped(StopReason),
     /// The cluster has created four billion groups, and has no ids left.
     #[error("the cluster has used all ids for groups: create another cluster")]
     Full,

@@ -86,7 +86,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Let a read replica take the place of another server, and remove that one for good
+    /// Let a server, usually a new read replica, take the place of another one, and remove that one for good
     Replace {
         /// The address of the server to remove, or its id, such as n3
         old: String,

@@ -42,7 +42,7 @@ impl Cluster {
         let name = names.first().cloned().unwrap_or_default();
         self.create_missing(names, on, limit).map_err(|error| match error {
             OperationError::Refused(reason) => GroupError::Placement { name, reason },
-            _ => GroupError::Undecided(name),
+            _ => self.main.node.stop_reason().map_or(GroupError::Undecided(name), GroupError::Stopped),
         })??;
         let found = |name: &String| self.group_named(name).ok_or_else(|| GroupError::Removed(name.clone()));
         names.iter().map(found).collect()

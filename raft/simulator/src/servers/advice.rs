@@ -149,8 +149,8 @@ impl ServerCluster {
         is_possible
     }
 
-    /// Does what the error says: "If the other servers have a leader, move this server's directory aside, and start the
-    /// server with `join` and `take_over`." Returns whether the directory was damaged.
+    /// Does what the error says: "If every group has a leader without this server, move its directory aside, and
+    /// start it with `join` and `take_over`." Returns whether the directory was damaged.
     fn on_damaged(&mut self, at: usize) -> bool {
         let is_damaged = matches!(self.hosts[at].directory, Directory::Damaged(_));
         if is_damaged && self.leader_of(0).is_some() {

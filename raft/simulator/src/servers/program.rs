@@ -181,7 +181,12 @@ impl Program {
                     context.report(group, is_new);
                     self.add_group(context, group, (incarnation, handle), output);
                 }
-                Err(GroupError::Undecided(_) | GroupError::Placement { .. } | GroupError::Removed(_)) => {}
+                Err(
+                    GroupError::Undecided(_)
+                    | GroupError::Stopped(_)
+                    | GroupError::Placement { .. }
+                    | GroupError::Removed(_),
+                ) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -57,7 +57,8 @@ impl Cluster {
             }
             Some(_) => Some(format!("{server} is receiving the state of {}, which must have a leader", self.describe(group))),
             None => Some(format!(
-                "{server} does not run {}: its program must start that group. If no program uses the group any more, remove it",
+                "{server} does not run {}: its program must start that group, and support the version of its state. If no \
+                program uses the group any more, remove it",
                 self.describe(group)
             )),
         })

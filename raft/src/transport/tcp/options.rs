@@ -184,8 +184,10 @@ impl TcpOptions {
     /// # Errors
     /// Returns a [`TcpOptionsError`] that names the wrong option and its valid values.
     pub fn validate(&self) -> Result<(), TcpOptionsError> {
+        if self.timeout < Duration::from_millis(10) {
+            return Err(TcpOptionsError { name: "timeout", problem: "is too short: give it at least 10 ms" });
+        }
         let is_zero = [
-            ("timeout", self.timeout.is_zero()),
             ("max_message_bytes", self.max_message_bytes == 0),
             ("max_queue_bytes", self.max_queue_bytes == 0),
             ("max_connections", self.max_connections == 0),
@@ -230,8 +232,11 @@ mod tests {
         assert!(crowded.max_descriptors() <= 75, "{crowded:?}");
         let usual = TcpOptions::default().fitted(Some(1024));
         assert_eq!((usual.max_connections, usual.max_unauthenticated()), (128, 64));
-        let silent = TcpOptions { timeout: Duration::ZERO, ..TcpOptions::default() };
-        assert_eq!(silent.validate().unwrap_err().to_string(), "timeout is 0: give it at least one");
+        let silent = TcpOptions { timeout: Duration::from_nanos(1), ..TcpOptions::default() };
+        assert_eq!(
+            silent.validate().unwrap_err().to_string(),
+            "timeout is too short: give it at least 10 ms"
+        );
         assert_eq!(TcpOptions::default().setup_timeout(), Duration::from_secs(2));
         let huge = TcpOptions { max_message_bytes: 1 << 32, ..TcpOptions::default() };
         assert!(huge.validate().is_err());

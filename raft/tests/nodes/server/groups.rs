@@ -245,7 +245,7 @@ fn what_cannot_be_a_group_is_refused_with_a_reason() {
         "{error}"
     );
     server.stop().unwrap();
-    assert!(matches!(server.group("payments").start(()), Err(GroupError::Undecided(_))));
+    assert!(matches!(server.group("payments").start(()), Err(GroupError::Stopped(_))));
 }
 
 #[test]
