@@ -28,7 +28,9 @@ fn a_node_goes_on_where_it_was_stopped() {
         // A node elects itself after an election timeout. Short ticks make this wait short, too. Since the node is
         // alone, they cannot cause further elections.
         let tick = Duration::from_millis(1);
-        let options = Options { tick, compact_after_bytes: 200, ..Options::default() };
+        // By default, a call would give up after a hundred such ticks, which a busy disk can take.
+        let request_timeout = Some(Duration::from_secs(60));
+        let options = Options { tick, request_timeout, compact_after_bytes: 200, ..Options::default() };
         let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
         let node = Node::start(config, options, state, storage, transport, logger).unwrap();
         let book = node.handle().typed();

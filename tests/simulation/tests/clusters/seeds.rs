@@ -68,6 +68,7 @@ const PINNED: &[(&str, &str)] = &[
     (include_str!("plans/forwarders_wait_for_each_other.json"), FORWARDERS_WAIT_FOR_EACH_OTHER),
     (include_str!("plans/torn_write_waits_for_a_lost_server.json"), "a repair waited for a replaced server"),
     (include_str!("plans/unreadable_segment_is_not_sealed.json"), "the next segment was lost unnoticed"),
+    (include_str!("plans/new_segment_loses_both_headers.json"), "the checker overlooked an unsynced file"),
 ];
 
 /// The only server of a group was down. Two others filled their connections to each other with their own commands for that

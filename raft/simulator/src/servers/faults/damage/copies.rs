@@ -17,9 +17,14 @@ use crate::{
 
 /// Returns the durable part of the log on a disk, or why a server could not open it.
 pub(in crate::servers) fn read_log(disk: &SimulatedFileSystem) -> Result<LogContents, String> {
+    read_log_with(disk, Unsynced::Lost)
+}
+
+/// Returns what a server would find after a restart that does this to unsynced data.
+pub(super) fn read_log_with(disk: &SimulatedFileSystem, unsynced: Unsynced) -> Result<LogContents, String> {
     let copy = disk.fork(0);
     copy.stop_failing();
-    copy.restart_with(Unsynced::Lost);
+    copy.restart_with(unsynced);
     LogContents::read(&copy, &Path::new(DIRECTORY).join("log")).map_err(|error| error.to_string())
 }
 

@@ -18,12 +18,12 @@ pub(super) mod places;
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use self::{
-    copies::{Copies, Item, find, promises, read_log},
+    copies::{Copies, Item, find, promises, read_log, read_log_with},
     places::{Defect, Kind, is_small_file},
 };
 use crate::{
     counts::Count,
-    disk::SimulatedFileSystem,
+    disk::{SimulatedFileSystem, Unsynced},
     plan::{Corruption, PowerLoss, Target},
     random::Random,
     servers::{
@@ -145,7 +145,8 @@ impl ServerCluster {
         else {
             return Ok(false);
         };
-        let log = match read_log(&disk) {
+        // The defect may be in a segment whose name is not durable yet, which a server that was only killed still finds.
+        let log = match read_log_with(&disk, Unsynced::Kept).and_then(|_| read_log(&disk)) {
             Ok(log) if promises(&log) == promises(&intact) => log,
             read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {
                 let (before, after) = (promises(&intact), read.as_ref().map(promises));
