@@ -74,7 +74,7 @@ impl Drop for OpenLog {
 fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     let mut before = None;
     while let executed @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
-        // Whoever has the lock may be waiting for this thread to make a spare file.
+        // Do not wait for the lock. A writer can hold it while it waits for a spare file from this thread, which would deadlock.
         let Some(mut writer) = executed.err().and_then(|_| writer.try_lock()).map(Writing) else { continue };
         let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
         if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
