@@ -81,7 +81,7 @@ impl Observed {
         self.inner.lock().free_bytes = Some(free_bytes);
     }
 
-    fn metadata(&self, verb: &str, path: &Path) -> io::Result<()> {
+    fn record(&self, verb: &str, path: &Path) -> io::Result<()> {
         let call = format!("{verb} {}", path.file_name().map_or(".".into(), |name| name.to_string_lossy()));
         let mut inner = self.inner.lock();
         let fails = inner.failures.iter().position(|failure| call.starts_with(&failure.call));
@@ -110,7 +110,7 @@ impl FileSystem for Observed {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         if mode == OpenMode::CreateNew {
-            self.metadata("create", path)?;
+            self.record("create", path)?;
         }
         let file = LocalFileSystem.open(path, mode)?;
         let path = Arc::new(Mutex::new(path.to_owned()));
@@ -119,7 +119,7 @@ impl FileSystem for Observed {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.metadata("rename to", to)?;
+        self.record("rename to", to)?;
         LocalFileSystem.rename(from, to)?;
         for path in self.inner.lock().open.iter().filter_map(Weak::upgrade) {
             let mut path = path.lock();
@@ -131,13 +131,13 @@ impl FileSystem for Observed {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.metadata("remove", path)?;
+        self.record("remove", path)?;
         LocalFileSystem.remove(path)
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         assert!(path.is_dir(), "{} is no directory", path.display());
-        self.metadata("sync directory", Path::new("."))
+        self.record("sync directory", Path::new("."))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -157,6 +157,12 @@ struct ObservedFile {
 }
 
 impl ObservedFile {
+    fn record(&self, verb: &str) -> io::Result<()> {
+        // The path must not stay locked, because `rename` locks it after the observations.
+        let path = self.path.lock().clone();
+        self.observed.record(verb, &path)
+    }
+
     /// Returns how many of these bytes are in the unreadable page.
     fn unreadable_bytes(&self, offset: u64, length: usize) -> u64 {
         let unreadable = self.observed.inner.lock().unreadable.clone();
@@ -176,7 +182,7 @@ impl File for ObservedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.observed.metadata("write", &self.path.lock())?;
+        self.record("write")?;
         match self.unreadable_bytes(offset, bytes.len()) {
             0 => {}
             4096 => self.observed.inner.lock().unreadable = None,
@@ -186,11 +192,11 @@ impl File for ObservedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.observed.metadata("sync", &self.path.lock())
+        self.record("sync")
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.observed.metadata("sync", &self.path.lock())
+        self.record("sync")
     }
 
     fn size(&self) -> io::Result<u64> {
@@ -198,7 +204,7 @@ impl File for ObservedFile {
     }
 
     fn set_size(&self, size: u64) -> io::Result<()> {
-        self.observed.metadata("resize", &self.path.lock())?;
+        self.record("resize")?;
         self.file.set_size(size)
     }
 }
