@@ -135,7 +135,8 @@ impl Test<'_> {
     /// Lets clients write and read these registers until `meanwhile` has returned. Returns its result, and the
     /// operations of all clients, whose times are counted from `start`.
     ///
-    /// `meanwhile` is called after the first write, so that there is something to lose even on a busy machine.
+    /// `meanwhile` is called after the first write, so that there is something to lose even on a busy machine. If no
+    /// write is acknowledged in time, that is a violation.
     pub(crate) fn while_clients_work<T>(
         &mut self,
         workers: &mut [Worker],
@@ -152,6 +153,9 @@ impl Test<'_> {
             let working: Vec<_> = workers.iter_mut().map(work).collect();
             while !has_written.load(Ordering::Relaxed) && Instant::now() < deadline {
                 thread::sleep(Duration::from_millis(1));
+            }
+            if !has_written.load(Ordering::Relaxed) {
+                self.report.violations.push("all servers run, and no write is acknowledged".to_owned());
             }
             let result = meanwhile(self);
             stop.store(true, Ordering::Relaxed);

@@ -38,7 +38,8 @@ fn test(flags: &str) -> (Report, String) {
 
 #[test]
 fn three_rounds_lose_nothing() {
-    loses_nothing("--rounds 3");
+    let report = loses_nothing(&format!("--rounds 3 --seed {SEED}"));
+    assert!(report.kills >= 6, "choose a seed that kills all servers twice: {report}");
 }
 
 #[test]
@@ -57,7 +58,7 @@ fn disaster_recovery_loses_nothing_that_can_be_saved() {
     loses_nothing("--rounds 1 --groups 2 --disaster-recovery");
 }
 
-fn loses_nothing(flags: &str) {
+fn loses_nothing(flags: &str) -> Report {
     let (report, replay) = test(flags);
     let Report { violations, kept, .. } = &report;
     assert!(
@@ -66,8 +67,8 @@ fn loses_nothing(flags: &str) {
         violations.join("\n"),
         kept.as_deref().unwrap_or(Path::new("not kept")).display()
     );
-    // So few rounds may happen to kill no server. The tests with faulty servers show that servers are killed.
     assert!(report.acknowledged > 0, "{report}\n  run it again: {replay}");
+    report
 }
 
 /// Kills all servers twice in the first round. Lost writes are soon found, because clients write between the kills, and
