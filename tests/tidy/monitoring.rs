@@ -57,6 +57,9 @@ fn alerts_are_raised_when_they_should_be() {
     let rules = repository().join("docs/monitoring/alerts.test.yml");
     match Command::new("promtool").args(["test", "rules"]).arg(rules).output() {
         Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
+        Err(error) if std::env::var_os("CI").is_some() => {
+            panic!("cannot run promtool ({error}): run .ci/tools")
+        }
         Err(_) => println!("skipped: there is no promtool, which comes with Prometheus"),
     }
 }

@@ -7,6 +7,8 @@ use serde::Deserialize;
 
 /// The factor by which a result may grow without an error.
 const TOLERANCE: f64 = 1.05;
+/// The same for instructions, if the baseline is of another compiler.
+const TOLERANCE_OF_OTHER_COMPILER: f64 = 1.25;
 
 /// Results, with the compiler that they belong to.
 #[derive(Deserialize)]
@@ -61,6 +63,8 @@ impl Baseline {
 
     /// Fails if any result has grown by more than the tolerance.
     pub(crate) fn check_against(&self, baseline: &Self) -> Result<(), Failure> {
+        let tolerance =
+            if self.compiler == baseline.compiler { TOLERANCE } else { TOLERANCE_OF_OTHER_COMPILER };
         let mut grown = String::new();
         for now in &self.cases {
             let Some(before) = baseline.cases.iter().find(|before| before.case == now.case) else {
@@ -69,11 +73,11 @@ impl Baseline {
                 );
             };
             let counts = [
-                ("instructions", before.instructions, now.instructions),
-                ("allocations", before.allocations, now.allocations),
+                ("instructions", before.instructions, now.instructions, tolerance),
+                ("allocations", before.allocations, now.allocations, TOLERANCE),
             ];
-            for (what, before, after) in counts {
-                if after > before * TOLERANCE {
+            for (what, before, after, tolerance) in counts {
+                if after > before * tolerance {
                     writeln!(grown, "  {}: {before:.2} → {after:.2} {what} for each entry", now.case)?;
                 }
             }
@@ -112,6 +116,14 @@ mod tests {
         let error = of(1_000.0, 3.2).check_against(&baseline).unwrap_err().to_string();
         assert!(error.contains("3.00 → 3.20 allocations"), "{error}");
         assert!(error.contains("cargo instructions --accept"), "{error}");
+    }
+
+    #[test]
+    fn another_compiler_may_need_a_quarter_more_instructions_but_no_more_allocations() {
+        let baseline = Baseline { compiler: "another".to_owned(), ..of(1_000.0, 3.0) };
+        assert!(of(1_249.0, 3.0).check_against(&baseline).is_ok());
+        assert!(of(1_251.0, 3.0).check_against(&baseline).is_err());
+        assert!(of(1_000.0, 3.2).check_against(&baseline).is_err());
     }
 
     #[test]

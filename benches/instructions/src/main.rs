@@ -3,7 +3,7 @@
 //!
 //! Three nodes commit entries in lockstep ([`quorate_core_benches::lockstep`]) while callgrind counts the instructions. No
 //! clock is involved, so the results are the same on a busy machine, and a difference of one percent comes from a
-//! change of the code. They do depend on the compiler, so a baseline from another compiler cannot be used.
+//! change of the code. They do depend on the compiler, so the check is less strict with another one than that of the baseline.
 //!
 //! The counting allocator is part of the program. Its few instructions for each call are included in the results.
 
@@ -80,10 +80,6 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut out = io::stdout();
     check_followers(&mut out)?;
-    if !callgrind::is_installed() {
-        writeln!(out, "skipped counting instructions: valgrind is not installed; {}", callgrind::REMEDY)?;
-        return Ok(());
-    }
     let counted: Result<Vec<_>, Failure> =
         BATCHES.iter().map(|batch| count(Case::of(*batch, ENTRY_BYTES))).collect();
     let counted = Baseline::of_this_compiler(counted?)?;
@@ -100,8 +96,7 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     let baseline = Baseline::read()?;
     if baseline.compiler != counted.compiler {
         let (theirs, ours) = (&baseline.compiler, &counted.compiler);
-        writeln!(out, "skipped the check: the baseline is of {theirs}, this is {ours}")?;
-        return Ok(());
+        writeln!(out, "the baseline is of {theirs}, and this is {ours}: 25 % more instructions are allowed")?;
     }
     counted.check_against(&baseline)?;
     writeln!(out, "no more than in the baseline")?;
