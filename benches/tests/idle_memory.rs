@@ -6,61 +6,78 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate_benches::{
-    Failure,
-    servers::{Logs, Servers},
-};
+use quorate::{Replicated, Server, client::Group, logging};
+use serde::{Deserialize, Serialize};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// The groups that exist before the first measurement, so that it includes what a server needs for any group.
-const FIRST: usize = 20;
-const MORE: usize = 100;
+const FIRST: usize = 30;
+/// On a busy machine, buffers that all groups share may grow. With so many groups, that adds little to each replica.
+const MORE: usize = 170;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data. These nodes run without a
-/// `Server`, so each has its own registry of conditions and its own queue for the log.
-const BYTES_MAX: usize = 9_400;
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 11,100 bytes,
+/// and runs differ by a few hundred. According to `heaptrack`, the bytes are for about these parts:
+///
+/// - 3,300: the `RunningNode`, which contains the core, the driver and the main loop;
+/// - 1,600: the channels of the node, and its queue for the thread that writes the log;
+/// - 1,300: what the node shares with its handles, and the smaller parts of the driver;
+/// - 1,500: the server's `ReplicaSlot`, its conditions, and what the watchdog knows about it;
+/// - 1,000: the group in the log's index and in the placement table;
+/// - 400: the `Group` that the program holds, with its session;
+/// - 2,000: many small allocations, such as the first entries, and the growth of buffers that all groups share.
+const BYTES_MAX: usize = 12_000;
 
-/// On a busy machine, buffers that all groups share may grow during a measurement. That only ever adds to the result.
-const ATTEMPTS: usize = 5;
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Empty;
+
+impl Replicated for Empty {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+}
 
 #[test]
-fn a_sleeping_replica_needs_little_memory() {
-    let mut measured = Vec::new();
-    while measured.last().is_none_or(|each| *each > BYTES_MAX) {
-        assert!(
-            measured.len() < ATTEMPTS,
-            "a quiesced replica needs {measured:?} bytes of heap memory, and not {BYTES_MAX}"
-        );
-        measured.push(bytes_of_one_replica().unwrap());
-    }
-    eprintln!("a quiesced replica needs {measured:?} bytes of heap memory");
+fn a_quiesced_replica_needs_little_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = |name| {
+        let builder = Server::open(directory.path().join(name)).listen("127.0.0.1:0").timeout(TIMEOUT);
+        // With the default tick, so many elections at once would time out again and again on a busy machine.
+        builder.logger(logging::discard()).configure(|config| config.node.tick = Duration::from_millis(200))
+    };
+    let first = open("1").start(Empty).unwrap();
+    let [second, third] =
+        ["2", "3"].map(|name| open(name).join(first.report().address).start(Empty).unwrap());
+    let servers = [first, second, third];
+
+    let mut replicas: Vec<Group<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);
+    let [before, after] = [0..FIRST, FIRST..FIRST + MORE].map(|numbers| {
+        for server in &servers {
+            let groups = server.group(numbers.start.to_string()).timeout(TIMEOUT);
+            let groups = groups.and(numbers.clone().skip(1).map(|number| number.to_string()));
+            replicas.extend(groups.start_all(|_| Empty).unwrap());
+        }
+        allocated_when_quiesced(&replicas)
+    });
+    let bytes = (after - before) / (MORE * REPLICAS);
+    eprintln!("a quiesced replica needs {bytes} bytes of heap memory");
+    assert!(bytes <= BYTES_MAX, "that is more than {BYTES_MAX}");
 }
 
-fn bytes_of_one_replica() -> Result<usize, Failure> {
-    let directory = tempfile::tempdir()?;
-    let mut servers = Servers::start(directory.path())?;
-    let before = allocated_when_quiesced(&mut servers, FIRST)?;
-    let after = allocated_when_quiesced(&mut servers, FIRST + MORE)?;
-    Ok((after - before) / (MORE * REPLICAS))
-}
-
-/// Adds groups until there are `groups`, and returns the allocated bytes when all of them are quiesced.
-fn allocated_when_quiesced(servers: &mut Servers, groups: usize) -> Result<usize, Failure> {
-    servers.add_groups(groups - servers.groups(), Logs::Shared)?;
+/// Waits until all replicas are quiesced, and returns the allocated bytes.
+fn allocated_when_quiesced(replicas: &[Group<Empty>]) -> usize {
     let begin = Instant::now();
-    while servers.quiesced() < groups * REPLICAS {
-        assert!(
-            begin.elapsed() < Duration::from_secs(120),
-            "only {} replicas are quiesced",
-            servers.quiesced()
-        );
+    while !replicas.iter().all(|replica| replica.status().is_some_and(|status| status.is_quiesced)) {
+        assert!(begin.elapsed() < TIMEOUT, "not all replicas are quiesced");
         thread::sleep(Duration::from_millis(20));
     }
     let stats = ALLOCATOR.stats();
-    Ok(stats.bytes_allocated - stats.bytes_deallocated)
+    stats.bytes_allocated - stats.bytes_deallocated
 }

@@ -147,19 +147,6 @@ impl Servers {
         }
         Ok(())
     }
-
-    /// Returns the number of groups.
-    #[must_use]
-    pub fn groups(&self) -> usize {
-        self.groups.len()
-    }
-
-    /// Returns how many nodes are quiesced.
-    #[must_use]
-    pub fn quiesced(&self) -> usize {
-        let nodes = self.groups.iter().flat_map(|group| &group.nodes);
-        nodes.filter(|node| node.handle().status().is_quiesced).count()
-    }
 }
 
 impl Group {
