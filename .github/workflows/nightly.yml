@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: .ci/prepare-ubuntu
-      # It takes about two and a half hours. GitHub ends a job after six, so stop in time to upload the failed runs.
+      # It takes several hours. GitHub ends a job after six, so stop in time to upload the failed runs.
       - run: .ci/nightly
         timeout-minutes: 330
         env:
@@ -26,6 +26,7 @@ jobs:
         with:
           name: failed-runs
           path: |
+            store/fuzz/found
             store/sweeps
             target/screenshots
           if-no-files-found: ignore

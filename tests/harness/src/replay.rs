@@ -3,6 +3,7 @@
 use std::{
     cell::RefCell,
     env,
+    ops::Range,
     panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Once,
 };
@@ -22,6 +23,17 @@ pub fn number_from_environment(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
+/// Returns the seeds to try, and prints them. They begin with `QUORATE_SEED`, or with 1, and `QUORATE_SEEDS` is their
+/// number. By default, that is one if the first seed is given, and `usual` otherwise.
+#[must_use]
+pub fn seeds(usual: u64) -> Range<u64> {
+    let given = number_from_environment("QUORATE_SEED");
+    let count = number_from_environment("QUORATE_SEEDS").unwrap_or(given.map_or(usual, |_| 1));
+    let first = given.unwrap_or(1);
+    eprintln!("{count} seeds from {first}");
+    first..first + count
+}
+
 /// Calls `play`. If that panics, the test fails with a single message: that of the panic with its location, and
 /// `command`, which repeats it.
 ///
@@ -30,7 +42,7 @@ pub fn number_from_environment(name: &str) -> Option<u64> {
 /// # Panics
 /// Panics if `play` panics.
 pub fn or_print_replay<T>(command: impl FnOnce() -> String, play: impl FnOnce() -> T) -> T {
-    if env::var_os("QUORATE_SEED").is_some() {
+    if env::var_os("QUORATE_SEED").is_some() && env::var_os("QUORATE_SEEDS").is_none() {
         return play();
     }
     listen();

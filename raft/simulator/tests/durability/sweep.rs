@@ -1,7 +1,8 @@
 //! Chooses the seeds and operations, and tells how to repeat a failure.
 
-use std::{env, ops::RangeInclusive};
+use std::env;
 
+pub(crate) use harness::replay::seeds;
 use harness::replay::{self, number_from_environment};
 use quorate_simulator::disk::{SimulatedFileSystem, Unsynced};
 use rand::{Rng as _, SeedableRng as _};
@@ -16,17 +17,7 @@ use crate::{
 /// The number of actions in a workload.
 const ACTIONS: usize = 40;
 
-/// Returns the seeds to try: the one in `QUORATE_SEED`, the number in `QUORATE_SEEDS`, or `usual`.
-pub(crate) fn seeds(usual: u64) -> RangeInclusive<u64> {
-    let seeds = match number_from_environment("QUORATE_SEED") {
-        Some(seed) => seed..=seed,
-        None => 1..=number_from_environment("QUORATE_SEEDS").unwrap_or(usual),
-    };
-    println!("seeds {seeds:?}");
-    seeds
-}
-
-/// Returns whether a single seed is being repeated, which may not cause every event.
+/// Returns whether the caller has chosen the seeds, which may not cause every event.
 pub(crate) fn is_replay() -> bool {
     number_from_environment("QUORATE_SEED").is_some()
 }

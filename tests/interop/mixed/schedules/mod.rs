@@ -12,7 +12,7 @@ mod fault_phase;
 mod liveness_phase;
 
 use fault_phase::Storm;
-use harness::replay::{self, number_from_environment};
+use harness::replay;
 
 const STEPS: u32 = 1200;
 
@@ -33,13 +33,9 @@ fn play(seed: u64) -> Outcome {
 
 #[test]
 fn random_schedules_end_in_agreement() {
-    let (first, count) = match number_from_environment("QUORATE_SEED") {
-        Some(seed) => (seed, 1),
-        None => (1, number_from_environment("QUORATE_SEEDS").unwrap_or(1000)),
-    };
-    println!("seeds {first}..={}", first + count - 1);
     let (mut commands, mut changes, mut reads) = (0, 0, 0);
-    for seed in first..first + count {
+    let seeds = replay::seeds(1000);
+    for seed in seeds.clone() {
         let command = || format!("QUORATE_SEED={seed} cargo interop random_schedules");
         let outcome = replay::or_print_replay(command, || play(seed));
         let mentions = |word: &str| outcome.history.iter().filter(|line| line.contains(word)).count();
@@ -49,7 +45,7 @@ fn random_schedules_end_in_agreement() {
     }
     println!("{commands} commands and {changes} changes applied, {reads} reads answered");
     // If nothing happened in the schedules, the test would prove nothing.
-    let count = usize::try_from(count).unwrap();
+    let count = seeds.count();
     assert!(count < 20 || (commands > 10 * count && changes > count && reads > 5 * count));
 }
 
