@@ -42,7 +42,7 @@ const SEEDS: [(&str, u64); 2] = [("simulation", 198), ("servers", 70)];
 const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 22] = [
+const CHECKS: [Check; 24] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
@@ -56,6 +56,12 @@ const CHECKS: [Check; 22] = [
     Check { name: "real_servers", target: NODES, module: Some("server::") },
     Check { name: "roles", target: NODES, module: Some("roles::") },
     Check { name: "tcp", target: NODES, module: Some("tcp::") },
+    Check {
+        name: "formats",
+        target: &["-p", "quorate", "--all-features", "--test", "formats"],
+        module: None,
+    },
+    Check { name: "os", target: &["-p", "quorate-simulator", "--test", "os"], module: None },
     Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
     Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },

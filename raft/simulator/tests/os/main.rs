@@ -2,11 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
+mod backup;
 mod bootstrap;
 mod cluster;
 mod failover;
 mod files;
 mod network;
+mod overload;
 mod threads;
 mod updates;
 

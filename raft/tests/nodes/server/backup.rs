@@ -1,9 +1,6 @@
 //! Backups of whole clusters, and new clusters that begin with them.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, AtomicU64},
-};
+use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
 use quorate::{Group, backup, client::Admin};
 
@@ -122,40 +119,4 @@ fn a_group_that_is_removed_meanwhile_is_left_out() {
     servers[1].remove_group("lost").wait(PATIENCE).unwrap();
     operation.wait(PATIENCE).unwrap();
     assert_eq!(names(&backup::open(&path).unwrap()), ["", "orders"]);
-}
-
-#[test]
-fn backups_under_load_show_all_groups_at_one_instant() {
-    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<4>());
-    let old: &[String; 3] = addresses.first_chunk().unwrap();
-    let servers = cluster(data.path(), old);
-    let placed = [("first", &old[..1]), ("second", &old[1..]), ("third", &old[..])];
-    let groups: Vec<_> =
-        servers.iter().map(|server| placed.map(|(name, on)| group(server, name, on))).collect();
-    let (is_over, paths) =
-        (AtomicBool::new(false), [1, 2, 3, 4, 5].map(|number| data.path().join(number.to_string())));
-    thread::scope(|scope| {
-        // Each writer counts its own word up in one group after the other.
-        for (writer, groups) in groups.iter().enumerate() {
-            let rounds = groups.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed));
-            scope.spawn(move || rounds.for_each(|group| _ = group.call(add(&writer.to_string())).unwrap()));
-        }
-        let taken =
-            paths.iter().zip(servers.iter().cycle()).map(|(path, server)| server.backup(path).wait(PATIENCE));
-        let taken: Result<(), _> = taken.collect();
-        is_over.store(true, Ordering::Relaxed);
-        taken.unwrap();
-    });
-    for path in paths {
-        let place = path.with_extension("restored");
-        backup::open(&path).unwrap().restore(directory(&place, &addresses[3]), |_| {}).unwrap();
-        let restored = server(&place, &addresses[3]).start(Words::default()).unwrap();
-        let states =
-            placed.map(|(name, _)| group(&restored, name, &[]).read(|words| words.0.clone()).unwrap());
-        for writer in ["0", "1", "2"] {
-            let [first, second, third] =
-                states.each_ref().map(|words| words.get(writer).copied().unwrap_or(0));
-            assert!(first >= second && second >= third && third + 1 >= first, "{states:?}");
-        }
-    }
 }

@@ -53,28 +53,6 @@ fn tokens_grow_with_each_leader_each_epoch_and_each_restart() {
     assert!(fourth.token() > third.token(), "{fourth:?} follows {third:?}");
 }
 
-/// The terms of the new cluster begin anew, so only the epoch makes its tokens greater.
-#[test]
-fn a_cluster_that_is_created_again_from_a_backup_has_greater_tokens() {
-    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let mut server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
-    server.call(add("a")).unwrap();
-    for _ in 0..2 {
-        // Each restart needs an election, and so a later term.
-        server.stop().unwrap();
-        server = self::server(data.path(), &addresses[0]).start(Words::default()).unwrap();
-    }
-    let (_, before) = started(&mut [server.leadership()]);
-    let backup = server.read(Words::clone).unwrap();
-    server.stop().unwrap();
-
-    let restored = Server::open(data.path().join("restored")).start(backup).unwrap();
-    assert_eq!(restored.call(add("a")).unwrap(), 2);
-    let (_, after) = started(&mut [restored.leadership()]);
-    assert!(after.token().term < before.token().term);
-    assert!(after.token() > before.token(), "{after:?} follows {before:?}");
-}
-
 #[test]
 fn the_status_tells_where_members_are_and_its_watcher_hears_of_the_end() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());

@@ -183,41 +183,6 @@ fn a_client_that_does_not_read_is_disconnected_when_another_one_needs_its_memory
     });
 }
 
-/// The waiting is counted in requests of the greedy client, because time depends on the machine.
-#[test]
-fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
-    for load in [Load::Query, Load::Command, Load::Watch] {
-        let setup = Setup::new(Costly::default(), |_| {});
-        // The whole burst takes less than the 3 s after which a server refuses the reads that have not begun.
-        let _greedy = burst(&setup.address, GroupId::MAIN, load, Cost { reply_bytes: 0, millis: 8 });
-        wait_until("the server has begun", || setup.runs() > 1);
-        let reply = if load == Load::Command {
-            setup.modest.call(Cost::FREE)
-        } else {
-            setup.modest.query(Cost::FREE)
-        };
-        assert!(reply.unwrap().runs < BURST - 1, "{load:?}");
-    }
-}
-
-/// The window of the greedy client is at most 64 commands here. The rest is a margin for a modest client that is slow itself.
-#[test]
-fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
-    for cost in [Cost { reply_bytes: 0, millis: 20 }, Cost::bytes(MIB / 2)] {
-        let setup = Setup::new(Costly::default(), |config| config.max_client_bytes = 8 * MIB);
-        let mut greedy = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
-        let [cheap, expensive] = [Cost::FREE, cost].map(|cost| quorate::typed::encode(&cost).unwrap());
-        greedy.send_load(GroupId::MAIN, Load::Command, &cheap, 3_000).unwrap();
-        (0..3_000).for_each(|_| assert!(greedy.receive_load().unwrap()));
-        let warm = setup.modest.call(Cost::FREE).unwrap().runs + 1;
-        greedy.send_load(GroupId::MAIN, Load::Command, &expensive, 1_024).unwrap();
-        wait_until("the server has begun", || setup.runs() > warm);
-        let before = setup.runs();
-        let waited_for = setup.modest.call(Cost::FREE).unwrap().runs - before;
-        assert!(waited_for < 200, "{waited_for} commands");
-    }
-}
-
 #[test]
 fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
     const SESSIONS_MAX: u64 = 32_768;

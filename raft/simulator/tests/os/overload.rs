@@ -1,0 +1,96 @@
+//! How long a modest client waits behind a greedy one. The time is simulated, so the bounds need no margin for a busy
+//! machine.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use quorate::{
+    GroupId, Replicated, Server, TcpOptions,
+    client::Client,
+    internals::{Load, RawClient},
+    logging::discard,
+};
+use quorate_simulator::os::{self, Config, sleep};
+use serde::{Deserialize, Serialize};
+
+use crate::{SECOND, cluster::ADDRESSES, machine};
+
+/// A state whose commands and queries take as many milliseconds as the caller asks for.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Slow {
+    /// The number of commands and queries that have begun.
+    #[serde(skip)]
+    runs: Arc<AtomicUsize>,
+}
+
+impl Replicated for Slow {
+    type Command = u64;
+    type Reply = usize;
+
+    fn apply(&mut self, millis: u64) -> usize {
+        self.query(&millis).unwrap()
+    }
+
+    fn query(&self, millis: &u64) -> Option<usize> {
+        let before = self.runs.fetch_add(1, Ordering::Relaxed);
+        if *millis > 0 {
+            sleep(Duration::from_millis(*millis));
+        }
+        Some(before)
+    }
+}
+
+/// A modest client is `idle` for a while. Then a greedy one sends `cheap` requests, and 1,024 that take 20 ms each. Returns for
+/// how many of those each of the next 40 requests of the modest client waits, including the one that is running.
+fn waits(seed: u64, load: Load, idle: Duration, cheap: usize) -> [usize; 40] {
+    let outcome = os::run(Config::new(seed), |os| {
+        let state = Slow::default();
+        let runs = Arc::clone(&state.runs);
+        machine(&os, 1).start_process("server").spawn("main", || {
+            let builder = Server::open("/data").listen(ADDRESSES[0]).insecure().logger(discard());
+            builder.configure(|config| config.disk.segment_bytes = 64 << 10).start(state).unwrap().wait()
+        });
+        let modest = Client::<Slow>::builder([ADDRESSES[0]]).timeout(60 * SECOND).connect();
+        modest.call(0).unwrap();
+        sleep(idle);
+        let mut greedy = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        let [free, expensive] = [0_u64, 20].map(|millis| quorate::typed::encode(&millis).unwrap());
+        greedy.send_load(GroupId::MAIN, load, &free, cheap).unwrap();
+        (0..cheap).for_each(|_| assert!(greedy.receive_load().unwrap()));
+        let warm = runs.load(Ordering::Relaxed);
+        greedy.send_load(GroupId::MAIN, load, &expensive, 1_024).unwrap();
+        while runs.load(Ordering::Relaxed) == warm {
+            sleep(SECOND / 1_000);
+        }
+        [(); 40].map(|()| {
+            let before = runs.load(Ordering::Relaxed);
+            let reply = if load == Load::Command { modest.call(0) } else { modest.query(0) };
+            reply.unwrap() - before + 1
+        })
+    });
+    outcome.result.unwrap()
+}
+
+#[test]
+fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
+    for (load, limit) in [(Load::Query, 1), (Load::Watch, 1), (Load::Command, 5)] {
+        for seed in 0..3 {
+            let waits = waits(seed, load, Duration::ZERO, 0);
+            assert!(waits.iter().all(|wait| *wait <= limit), "{load:?}, seed {seed}: {waits:?}");
+        }
+    }
+}
+
+/// The limits are the widest windows in the guide's page of limits. A server forgets a client that is idle for 10 s.
+#[test]
+fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
+    for (idle, limit) in [(Duration::ZERO, 64), (15 * SECOND, 256)] {
+        let waits = waits(1, Load::Command, idle, 1_000);
+        assert!(waits.iter().all(|wait| *wait <= limit), "idle for {idle:?}: {waits:?}");
+    }
+}
