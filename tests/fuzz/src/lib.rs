@@ -1,7 +1,7 @@
-//! The fuzz targets: they read any bytes as calls of a node from outside, or as the requests of a client.
+//! The fuzz targets: they read any bytes as calls of a node from outside, or as what a caller sends to a server.
 //!
 //! `cargo test` and the fuzzer in `tests/fuzz` use the same functions. Each function must return for any bytes;
-//! otherwise it has found a bug. Except for a [`Port`], the same bytes always have the same effect.
+//! otherwise it has found a bug. Except for [`Port`] and [`Handshakes`], the same bytes always have the same effect.
 
 #![expect(
     clippy::expect_used,
@@ -12,6 +12,7 @@
 mod calls;
 mod choices;
 mod disk;
+mod handshake;
 mod liar;
 mod messages;
 mod port;
@@ -20,6 +21,7 @@ mod step;
 mod wire;
 
 pub use disk::lying_disk;
+pub use handshake::Handshakes;
 pub use port::Port;
 pub use step::step;
 pub use wire::wire;

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::choices::Choices;
 
 /// How long a check waits for something that must happen.
-const TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The id of the last request of each input.
 const LAST: u64 = 1;

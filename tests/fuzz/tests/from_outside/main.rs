@@ -40,3 +40,10 @@ fn a_client_changes_only_the_state_whatever_it_sends_to_the_port() {
     let port = outside::Port::start();
     Inputs::like("port").with_cost(50).try_all("port", |data, is_verbose| port.attack(data, is_verbose));
 }
+
+#[test]
+fn a_server_survives_any_bytes_in_place_of_a_handshake() {
+    let servers = outside::Handshakes::start();
+    let attack = |data: &[u8], is_verbose| servers.attack(data, is_verbose);
+    Inputs::like("handshake").with_cost(20).try_all("handshake", attack);
+}
