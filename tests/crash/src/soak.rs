@@ -28,9 +28,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: u64 = 10;
 const CLIENTS: u64 = 4;
 
-/// What is measured, and by how much it may grow. Each server keeps a few bytes for each group that was removed.
+/// What is measured, and by how much it may grow in 1,000 rounds.
 const RESOURCES: [(&str, u64); 4] =
-    [("memory, KiB", 1_024), ("descriptors", 4), ("threads", 3), ("disk, KiB", 512)];
+    [("memory, KiB", 100), ("descriptors", 1), ("threads", 1), ("disk, KiB", 250)];
 
 type Sample = [u64; RESOURCES.len()];
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -40,8 +40,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[command(name = "cargo crash-test soak", bin_name = "cargo crash-test soak", long_about = None)]
 pub struct CommandLine {
     /// How long it runs. The first quarter is not judged, because buffers and logs grow to their sizes then.
-    /// The sessions of clients that have vanished stay for ten minutes, so a shorter run than the default judges their growth.
-    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..))]
+    /// The sessions of clients that have vanished stay for ten minutes, so a run of less than 40 minutes judges their growth.
+    #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
     pub minutes: u32,
     /// The time from the beginning of a round to that of the next one.
     #[arg(long, value_name = "MS", default_value_t = 1_000)]
@@ -158,24 +158,31 @@ fn size_of_tree(path: &Path) -> io::Result<u64> {
     Ok(4_096 + fs::read_dir(path)?.filter_map(|entry| size(entry.ok()?)).sum::<u64>())
 }
 
+/// Returns by how much `values` grow in 1,000 rounds, after their first quarter. Each value is compared with the one
+/// that is half of these rounds later. The median of the differences counts, so that peaks have no effect.
+fn slope(values: &[u64]) -> u64 {
+    let judged = &values[values.len() / 4..];
+    let distance = judged.len() / 2;
+    let mut rises: Vec<_> =
+        judged.iter().zip(&judged[distance..]).map(|(early, late)| late.saturating_sub(*early)).collect();
+    rises.sort_unstable();
+    rises.get(rises.len() / 2).map_or(0, |rise| rise * 1_000 / distance.max(1) as u64)
+}
+
 impl Report {
-    /// Returns a row for each server and resource: the server, the resource's name, its median in each quarter of the run,
-    /// and whether it is level.
-    fn rows(&self) -> impl Iterator<Item = (usize, &'static str, [u64; 4], bool)> {
+    /// Returns a row for each server and resource: the server, the resource's name, its last value, its slope, and
+    /// whether it is level.
+    fn rows(&self) -> impl Iterator<Item = (usize, &'static str, u64, u64, bool)> {
         (1..).zip(&self.0).flat_map(|(server, samples)| {
-            RESOURCES.into_iter().enumerate().map(move |(resource, (name, growth))| {
-                let medians = [0, 1, 2, 3].map(|quarter| {
-                    let part = &samples[samples.len() * quarter / 4..samples.len() * (quarter + 1) / 4];
-                    let mut values: Vec<_> = part.iter().map(|sample| sample[resource]).collect();
-                    values.sort_unstable();
-                    values.get(values.len() / 2).copied().unwrap_or_default()
-                });
-                (server, name, medians, medians[3] <= medians[1] + growth)
+            RESOURCES.into_iter().enumerate().map(move |(resource, (name, slope_max))| {
+                let values: Vec<_> = samples.iter().map(|sample| sample[resource]).collect();
+                let slope = slope(&values);
+                (server, name, values.last().copied().unwrap_or_default(), slope, slope <= slope_max)
             })
         })
     }
 
-    /// Returns whether nothing has grown from the second quarter of the run to the last one.
+    /// Returns whether nothing grows faster than it may.
     #[must_use]
     pub fn is_level(&self) -> bool {
         self.rows().all(|(.., is_level)| is_level)
@@ -184,10 +191,14 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "medians in the four quarters of {} rounds", self.0.first().map_or(0, Vec::len))?;
-        self.rows().try_for_each(|(server, name, [first, second, third, last], is_level)| {
+        write!(
+            f,
+            "values after {} rounds, and their growth in 1,000 rounds",
+            self.0.first().map_or(0, Vec::len)
+        )?;
+        self.rows().try_for_each(|(server, name, last, slope, is_level)| {
             let verdict = if is_level { "level" } else { "GROWS" };
-            write!(f, "\nn{server} {name:<12} {first:>7} {second:>7} {third:>7} {last:>7}  {verdict}")
+            write!(f, "\nn{server} {name:<12} {last:>7} {slope:>+7}  {verdict}")
         })
     }
 }
@@ -198,11 +209,12 @@ mod tests {
 
     #[test]
     fn steady_growth_is_a_leak_but_warming_up_and_peaks_are_not() {
-        let is_level = |descriptors: fn(u64) -> u64| {
-            Report(vec![(0..400).map(|round| [9_000, descriptors(round), 20, 500]).collect()]).is_level()
+        let is_level = |kib: fn(u64) -> u64| {
+            Report(vec![(0..3_600).map(|round| [4_500 + kib(round), 30, 20, 500]).collect()]).is_level()
         };
-        assert!(is_level(|round| round.min(80)));
-        assert!(is_level(|round| if round % 10 == 0 { round } else { 30 }));
-        assert!(!is_level(|round| 30 + round / 20));
+        assert!(is_level(|round| round.min(800)));
+        assert!(is_level(|round| if round % 10 == 0 { round } else { 0 }));
+        // 256 bytes in each round, which are less than a MiB in the whole run.
+        assert!(!is_level(|round| round / 4));
     }
 }
