@@ -1,54 +1,40 @@
-//! Checks the guide's page of guarantees: each guarantee must name tests or checks of the simulator, and they must exist.
+//! Checks the guide's page of guarantees: each guarantee must name a mutant, and the check that has caught it.
 
 use std::fs;
 
-use super::{
-    expect_none,
-    known_bugs::tests,
-    source::{repository, sources},
-};
+use super::{expect_none, source::repository};
 
-const TEST: &str = "- Test: ";
-const SIMULATION: &str = "- Simulation: ";
+const MUTANT: &str = "- Mutant ";
 
-fn page() -> String {
-    fs::read_to_string(repository().join("raft/src/guide/guarantees.md")).unwrap()
-}
-
-/// Returns everything between backticks in the lines that begin with `prefix`.
-fn names<'a>(page: &'a str, prefix: &str) -> Vec<&'a str> {
-    let lines = page.lines().filter_map(|line| line.strip_prefix(prefix));
-    lines.flat_map(|line| line.split('`').skip(1).step_by(2)).collect()
+fn read(path: &str) -> String {
+    fs::read_to_string(repository().join(path)).unwrap()
 }
 
 #[test]
-fn every_guarantee_names_a_test_or_a_check() {
-    let page = page();
+fn every_guarantee_names_a_mutant() {
+    let page = read("raft/src/guide/guarantees.md");
     // Each guarantee is a paragraph that begins with a bold sentence.
     let guarantees: Vec<_> = page.split("\n\n**").skip(1).collect();
     assert!(guarantees.len() > 20, "the page has another form");
-    let unchecked = guarantees.into_iter().filter(|text| names(text, TEST).is_empty());
-    let unchecked = unchecked.filter(|text| names(text, SIMULATION).is_empty());
+    let unchecked = guarantees.into_iter().filter(|text| !text.lines().any(|line| line.starts_with(MUTANT)));
     let offences: Vec<_> = unchecked.map(|text| text.lines().next().unwrap().to_owned()).collect();
-    expect_none(&offences, "name the test or the check of the simulator that holds these guarantees");
+    expect_none(&offences, "name a mutant that breaks each of these guarantees");
 }
 
 #[test]
-fn every_test_that_a_guarantee_names_exists() {
-    let (page, tests) = (page(), tests());
-    let exists = |name: &str| {
-        name.split_once("::").is_some_and(|(file, test)| tests.get(file).is_some_and(|t| t.contains(test)))
+fn every_mutant_of_a_guarantee_exists_and_was_caught_by_its_check() {
+    let (page, caught_by) = (read("raft/src/guide/guarantees.md"), read("tests/mutants/caught_by.txt"));
+    let topics = fs::read_dir(repository().join("tests/mutants/catalogue")).unwrap();
+    let catalogue: String = topics.map(|topic| fs::read_to_string(topic.unwrap().path()).unwrap()).collect();
+    let offence = |line: &str| {
+        let quoted: Vec<_> = line.split('`').skip(1).step_by(2).collect();
+        let [mutant, check] = quoted[..] else { return Some(format!("{line}: name a mutant and a check")) };
+        if !catalogue.contains(&format!("\nname = \"{mutant}\"\n")) {
+            return Some(format!("{mutant} is not in the catalogue"));
+        }
+        let is_caught = caught_by.lines().any(|line| line.split(' ').take(2).eq([mutant, check]));
+        (!is_caught).then(|| format!("caught_by.txt does not say that {check} has caught {mutant}"))
     };
-    let missing: Vec<_> =
-        names(&page, TEST).into_iter().filter(|name| !exists(name)).map(str::to_owned).collect();
-    expect_none(&missing, "there are no such tests");
-}
-
-#[test]
-fn every_check_that_a_guarantee_names_is_in_the_simulator() {
-    let page = page();
-    let files = sources().into_iter().filter(|file| file.path.starts_with("raft/simulator/src/"));
-    let code: String = files.flat_map(|file| file.lines).collect();
-    let missing = names(&page, SIMULATION).into_iter().filter(|name| !code.contains(&format!("\"{name}\"")));
-    expect_none(&missing.map(str::to_owned).collect::<Vec<_>>(), "the simulator has no such checks");
+    let offences: Vec<_> = page.lines().filter(|line| line.starts_with(MUTANT)).filter_map(offence).collect();
+    expect_none(&offences, "correct the page of guarantees, or run `cargo mutants-check` for these mutants");
 }

@@ -83,7 +83,7 @@ fn ids(test: &str) -> Vec<String> {
 }
 
 /// Returns all test functions, by file.
-pub(super) fn tests() -> BTreeMap<String, BTreeSet<String>> {
+fn tests() -> BTreeMap<String, BTreeSet<String>> {
     let mut files = vec![];
     for folder in ["tests", "raft", "maelstrom-adapter"] {
         collect(&repository().join(folder), &mut files);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`getting_started`] | A first program: one server, then three on one machine, then three machines. **Start here.** |
 //! | [`raw_node`] | Driving a `RawNode` yourself: a cluster with your own loop, storage and network, step by step |
-//! | [`guarantees`] | Every guarantee, with its assumptions and the tests that check it |
+//! | [`guarantees`] | Every guarantee, with its assumptions and how it is checked |
 //! | [`state_machines`] | What you can replicate, what `apply` must not do, snapshots, and how a new version of your program changes the types |
 //! | [`patterns`] | Common uses of consensus, each with a short example to copy: locks, ids, workers, events and more. Also when not to use it |
 //! | [`clients`] | Calling the cluster from its servers and from other programs, and what each error means for your command |
