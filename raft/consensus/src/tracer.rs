@@ -1,4 +1,4 @@
-//! Lets tests observe every call to a node, and compare the result with a specification.
+//! Lets tests observe every call to a node, and compare the result with a specification, as `tests/randomized` does.
 
 use alloc::{boxed::Box, vec::Vec};
 

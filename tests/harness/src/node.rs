@@ -147,10 +147,10 @@ impl Node {
         (*membership != Membership::default()).then_some(membership)
     }
 
-    /// Returns whether it is configured to refuse votes while it has a leader.
+    /// Returns its configuration.
     #[must_use]
-    pub fn checks_quorum(&self) -> bool {
-        self.config.check_quorum
+    pub fn config(&self) -> &Config {
+        &self.config
     }
 
     /// Sets whether the node is pipelined from now on.

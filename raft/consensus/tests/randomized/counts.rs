@@ -10,13 +10,15 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 78] = [
+    const ALL: [&str; 80] = [
         "elections",
         "leaders",
         "entries committed",
         "snapshots installed",
         "messages lost",
         "messages doubled",
+        "stray messages",
+        "second leaders refused",
         "reports delayed",
         "reports of writes repeated or out of order",
         "reports of entries repeated or out of order",

@@ -25,6 +25,7 @@ impl World {
             945..955 => self.compact(at),
             955..973 => self.crash_or_restart(at),
             973..993 => self.link_changes(at),
+            993..1000 if self.fails(self.conditions.stray_messages) => self.deliver_stray_message(at),
             993..1000 => self.transport_hints(at),
             _ if dice < 1000 + changes => self.change_membership(),
             _ if dice < 1000 + changes + transfers => self.hand_over(),

@@ -99,7 +99,7 @@ impl World {
     /// Those who have left are not told that they have. Voters who hear from a leader refuse them; where some do not
     /// listen for it (without CheckQuorum), they must be switched off before there can be rest.
     fn stop_who_disturbs(&mut self) {
-        if self.nodes.iter().all(Node::checks_quorum) {
+        if self.nodes.iter().all(|node| node.config().check_quorum) {
             return;
         }
         for at in 0..self.nodes.len() {

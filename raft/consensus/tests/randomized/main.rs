@@ -7,6 +7,7 @@
 //! finished together, how late and how often they are reported, and in which order the parts of a `Ready` are handled.
 //! `restarts.rs` has the ways in which a node takes snapshots and starts again.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
+//! Each call to a node is also compared with `specification/`, and checked against the limits in `limits.rs`.
 //! Then the fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
 //! heartbeats.
 //!
@@ -25,6 +26,7 @@ mod clocks;
 mod counts;
 mod fault_phase;
 mod leader_transfers;
+mod limits;
 mod liveness_phase;
 mod membership_changes;
 mod memberships;
@@ -32,6 +34,8 @@ mod oracle;
 mod profile;
 mod reads;
 mod restarts;
+mod specification;
+mod stray_messages;
 mod world;
 
 use std::{panic::resume_unwind, thread};

@@ -148,6 +148,19 @@ impl Oracle {
         }
     }
 
+    /// A node without a `Ready` and without unfinished writes has stored its commit index, wherever it has learned it.
+    pub(crate) fn check_commit_is_stored(node: &Node) {
+        if node.is_up() && !node.is_busy() {
+            let stored = node.disk().hard_state().commit.max(node.snapshot_index());
+            assert_eq!(
+                stored,
+                node.status().hard_state.commit,
+                "{} does not store its commit index",
+                node.id()
+            );
+        }
+    }
+
     /// A message leaves; its sender's disk must bear it out.
     pub(crate) fn on_sent(&mut self, envelope: &Envelope, disk: &MemStorage, counts: &mut Counts) {
         let (from, to, term) = (envelope.from, envelope.to, envelope.term);

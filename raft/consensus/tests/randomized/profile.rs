@@ -76,6 +76,7 @@ pub(crate) struct NetworkConditions {
     pub(crate) quick_disks: u32,
     pub(crate) late_reports: u32,
     pub(crate) compactions: u32,
+    pub(crate) stray_messages: u32,
 }
 
 impl NetworkConditions {
@@ -91,6 +92,7 @@ impl NetworkConditions {
             quick_disks: random.random_range(30..=100),
             late_reports: random.random_range(0..50),
             compactions: [0, 10, 100, 100, 100][random.random_range(0..5)],
+            stray_messages: [0, 10, 50][random.random_range(0..3)],
         }
     }
 }
@@ -145,6 +147,10 @@ impl Profile {
         config.max_inflight_bytes = random.random_range(0..400);
         config.max_uncommitted_bytes = random.random_range(0..1000);
         config.overrides.max_committed_bytes_per_ready = random.random_range(0..200);
+        if random.random_bool(0.3) {
+            config.max_applying_bytes = random.random_range(1..400);
+            config.overrides.max_pending_reads = random.random_range(1..10);
+        }
         config.max_log_bytes_in_memory = random.random_range(0..200);
         config.overrides.snapshot_ticks = Some(30);
         config.overrides.write_stall_ticks = Some(50);

@@ -6,7 +6,7 @@ use harness::Machine;
 use quorate_consensus::Storage;
 use rand::Rng;
 
-use crate::world::World;
+use crate::world::{World, add_tracers};
 
 impl World {
     /// A state machine saves its state, or a node compacts its log.
@@ -57,6 +57,7 @@ impl World {
             }
         };
         node.restart_with_machine();
+        add_tracers(node);
         self.oracle.on_restart(node, &mut self.counts);
         self.counts.count(what);
         self.note(format_args!("{} {what}", self.nodes[at].id()));

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use harness::{IoMode, Machine, Network, Node};
-use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId};
+use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
 use rand::{Rng, SeedableRng, seq::SliceRandom};
 use rand_pcg::Pcg64Mcg;
 
@@ -12,10 +12,13 @@ use crate::{
     clocks::Clocks,
     counts::Counts,
     leader_transfers::LeaderTransfers,
+    limits::Limits,
     memberships::Memberships,
     oracle::Oracle,
     profile::{NetworkConditions, Profile},
     reads::Reads,
+    specification::SpecificationTracer,
+    stray_messages::STRANGER,
 };
 
 /// One simulated cluster.
@@ -46,6 +49,14 @@ pub(crate) fn position_of(node: NodeId) -> usize {
     usize::try_from(node.0).unwrap() - 1
 }
 
+/// Checks each further call to a node that has just started.
+pub(crate) fn add_tracers(node: &mut Node) {
+    let (config, disk) = (node.config().clone(), node.disk().clone());
+    let specification = SpecificationTracer::new(node.raw(), &config, &disk);
+    node.raw().add_tracer(Box::new(specification));
+    node.raw().add_tracer(Box::new(Limits::new(config)));
+}
+
 impl World {
     /// The cluster that the seed decides on.
     pub(crate) fn from_seed(seed: u64) -> Self {
@@ -71,6 +82,7 @@ impl World {
                 let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode);
                 node.order.shuffle(&mut random);
                 node.takes_persisted_messages = random.random_bool(0.5);
+                add_tracers(&mut node);
                 node
             })
             .collect();
@@ -139,9 +151,14 @@ impl World {
         if let Message::SnapshotRequest { snapshot } = &message.message {
             self.oracle.memberships.on_snapshot_delivered(message.to, snapshot.last.index);
         }
-        let text = message.to_string();
-        if let Err(error) = self.nodes[at].raw().step(message) {
-            panic!("no correct node sends what is refused: {text}: {error}");
+        let (text, from) = (message.to_string(), message.from);
+        match self.nodes[at].raw().step(message) {
+            Ok(()) => {}
+            Err(StepError::BeyondLastTerm { .. }) if from == STRANGER => {}
+            Err(StepError::SecondLeader { leader, .. }) if from == STRANGER || leader == STRANGER => {
+                self.counts.count("second leaders refused");
+            }
+            Err(error) => panic!("no correct node sends what is refused: {text}: {error}"),
         }
     }
 
@@ -168,9 +185,10 @@ impl World {
             if self.nodes[at].leads() {
                 self.leader_transfers.check_at_rest(&self.nodes[at], self.election_ticks);
             }
+            Oracle::check_commit_is_stored(&self.nodes[at]);
             return false;
         };
-        self.network.send(sent.drain(..checked));
+        self.network.send(sent.drain(..checked).filter(|message| message.to != STRANGER));
         self.send(at, sent);
         true
     }
@@ -185,7 +203,7 @@ impl World {
         for message in &messages {
             self.oracle.on_sent(message, self.nodes[at].disk(), &mut self.counts);
         }
-        self.network.send(messages);
+        self.network.send(messages.into_iter().filter(|message| message.to != STRANGER));
     }
 
     /// What is checked after each step.
