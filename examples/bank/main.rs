@@ -49,7 +49,9 @@ fn main() -> ExitCode {
     match check(seeds, bug) {
         Ok(checked) => {
             println!("{checked}, with these events:");
-            for count in [Count::Leaders, Count::FaultCrash, Count::FaultIsolation, Count::CommandsUnknown] {
+            println!("{:>9} crashes", checked.counts.executed("Fault Crash"));
+            println!("{:>9} servers cut off", checked.counts.executed("Fault Isolate"));
+            for count in [Count::Leaders, Count::CommandsUnknown] {
                 println!("{:>9} {}", checked.counts.of(count), count.name());
             }
             println!("The total amount of money never changed.");

@@ -29,7 +29,7 @@ fn a_planted_bug_is_found_and_explained() {
     assert!(failure.plan.actions.len() <= 5, "{failure}");
     assert!(failure.to_string().contains("QUORATE_SEED="), "{failure}");
     let directory = failure.directory.expect("the build directory can be written");
-    for name in ["plan.json", "original.json", "trace.html", "trace.txt", "trace.script"] {
+    for name in ["plan.json", "original.json", "trace.html", "trace.txt"] {
         assert!(directory.join(name).exists(), "{name} is missing");
     }
 }

@@ -252,7 +252,7 @@ fn planted_bugs_are_found() {
             Simulation::first_violation(1..=200, |plain| settings(short(plain)), workload).unwrap();
         assert!(violation.message.contains(message), "seed {seed}: {violation}");
     };
-    find(Bug::Forgets, |plain| plain, "");
-    find(Bug::IgnoresEpochs, Simulation::restores, "");
+    find(Bug::Forgets, |plain| plain, "is not greater than");
+    find(Bug::IgnoresEpochs, Simulation::restores, "is not greater than");
     find(Bug::Overflows, Simulation::extreme_arguments, "overflow");
 }

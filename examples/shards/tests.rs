@@ -335,6 +335,6 @@ fn a_bug_in_moving_is_found() {
         let workload = || programs(Some(bug), &Rc::default());
         let found = Simulation::first_violation(1..=200, short, workload);
         let (seed, violation) = found.expect("a bug was planted");
-        println!("{bug:?}: seed {seed}: {violation}");
+        assert!(violation.message.contains("not linearizable"), "{bug:?}: seed {seed}: {violation}");
     }
 }

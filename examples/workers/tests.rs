@@ -13,7 +13,7 @@ use std::{
 use quorate::{FencingToken, NodeId, Replicated, typed::CallError};
 use quorate_simulator::{
     Leadership, Random, Simulation,
-    plan::{Action, Planned, Profile, Target},
+    plan::{Action, AdminOp, Planned, Target, Via},
     typed::{Done, Step, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
@@ -198,10 +198,11 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
 
 /// Adds two changes of the leader to the faults of the seed, because a short plan often has none.
 fn short(simulation: Simulation) -> Simulation {
-    let simulation = simulation.profile(Profile::Clocks).nodes(SERVERS as u64);
+    let simulation = simulation.nodes(SERVERS as u64);
     let simulation = simulation.fault_phase(Duration::from_secs(8)).clients(SERVERS * TASKS.len());
     let mut plan = simulation.to_plan();
-    let transfer = Action::Transfer { to: Target::Follower, inbound_cut: Duration::ZERO };
+    let transfer =
+        Action::Admin { op: AdminOp::Transfer(Target::Follower), via: Via::Admin, interrupt: Duration::ZERO };
     plan.actions.extend([2, 5].map(|second| Planned::new(Duration::from_secs(second), transfer.clone())));
     plan.actions.sort_by_key(|planned| planned.at);
     simulation.plan(plan)

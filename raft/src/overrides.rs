@@ -15,12 +15,6 @@ pub struct Overrides {
     pub max_messages_per_turn: usize,
     /// How many commands and queries a node processes before it looks at the messages of its peers again.
     pub max_requests_per_turn: usize,
-    /// Replaces the result of `Options::leader_timeout_ticks`.
-    pub leader_timeout_ticks: Option<u32>,
-    /// Replaces the result of `Options::unknown_after_ticks`.
-    pub unknown_after_ticks: Option<u32>,
-    /// Replaces the result of `Options::read_timeout_ticks`.
-    pub read_timeout_ticks: Option<u32>,
     /// How long a node that stops waits for its threads. A thread that hangs for longer is left behind.
     pub stop_timeout: Duration,
     /// After a large snapshot, the next one waits until the applied entries are this many times as large (thesis §5.1.3).
@@ -50,9 +44,6 @@ impl Default for Overrides {
             max_pending_messages: 4_096,
             max_messages_per_turn: 1_024,
             max_requests_per_turn: 1_024,
-            leader_timeout_ticks: None,
-            unknown_after_ticks: None,
-            read_timeout_ticks: None,
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 4,
             sync_state_after: Duration::from_secs(1),

@@ -461,7 +461,7 @@ impl RawNode {
         self.may_have_ready = true;
         for entry in ready.committed_entries.iter().flatten().filter(|entry| entry.is_change()) {
             if let Some(applied) = self.checked(|raft| raft.apply_conf_change(entry)) {
-                self.notify_tracers(&Call::Change(&applied.change));
+                self.notify_tracers(&Call::Change(&applied));
                 ready.conf_changes.push(applied);
             }
         }
@@ -537,7 +537,11 @@ impl RawNode {
     ///
     /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the next `Ready`.
     pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
-        core::iter::from_fn(|| self.raft.outbox.take_persisted())
+        core::iter::from_fn(|| {
+            let envelope = self.raft.outbox.take_persisted()?;
+            self.notify_tracers(&Call::Released(&envelope));
+            Some(envelope)
+        })
     }
 
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to

@@ -4,13 +4,15 @@ use alloc::{boxed::Box, vec::Vec};
 
 use super::{
     message::Envelope,
-    quorum::ConfChange,
     raw_node::RawNode,
-    ready::Ready,
+    ready::{AppliedConfChange, Ready},
     types::{EntryId, LogIndex},
 };
 
-/// Observes every call to a [`RawNode`]. This works only in debug builds, so that it costs nothing in production.
+/// Without this, tracers cost nothing in production.
+const IS_ENABLED: bool = cfg!(any(debug_assertions, feature = "tracer"));
+
+/// Observes every call to a [`RawNode`]. This works only in debug builds, or with the feature `tracer`.
 pub trait Tracer: Send {
     /// Is called after each call. `node` is the node after the call, and `last` is the last entry of its log.
     fn after(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId);
@@ -19,6 +21,8 @@ pub trait Tracer: Send {
 /// A call to a [`RawNode`].
 #[derive(Debug)]
 pub enum Call<'a> {
+    /// The tracer was added. This is the first call that it gets.
+    Added,
     /// [`RawNode::step`] has processed this message.
     Step {
         /// The message.
@@ -34,7 +38,9 @@ pub enum Call<'a> {
         held: &'a [Envelope],
     },
     /// [`RawNode::ready`] has put this change in effect, which is among the committed entries of the last `Ready`.
-    Change(&'a ConfChange),
+    Change(&'a AppliedConfChange),
+    /// This message has waited for a write, and is handed out now.
+    Released(&'a Envelope),
     /// [`RawNode::on_persist_ready`] was called with this number.
     Written(u64),
     /// [`RawNode::advance_apply_to`] was called with this index.
@@ -44,17 +50,18 @@ pub enum Call<'a> {
 }
 
 impl RawNode {
-    /// Adds a tracer to this node. Release builds ignore it.
+    /// Adds a tracer to this node. A build without tracers ignores it.
     #[doc(hidden)]
-    pub fn add_tracer(&mut self, tracer: Box<dyn Tracer>) {
-        if cfg!(debug_assertions) {
+    pub fn add_tracer(&mut self, mut tracer: Box<dyn Tracer>) {
+        if IS_ENABLED {
+            tracer.after(&Call::Added, self, self.raft.log.last_id());
             self.tracers.push(tracer);
         }
     }
 
     #[inline]
     pub(super) fn is_traced(&self) -> bool {
-        cfg!(debug_assertions) && !self.tracers.is_empty()
+        IS_ENABLED && !self.tracers.is_empty()
     }
 
     #[inline]

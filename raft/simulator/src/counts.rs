@@ -1,6 +1,8 @@
 //! Counts what a simulation has exercised. A test that exercises nothing proves nothing.
 
-use std::{fmt, ops::AddAssign};
+use std::{collections::BTreeMap, fmt, ops::AddAssign};
+
+use crate::plan::Action;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
@@ -27,88 +29,33 @@ macro_rules! counts {
 }
 
 counts! {
-    Elections = "elections begun",
     Leaders = "leaders elected",
-    Groups = "further groups on the same machines",
     GroupsCreated = "groups that began later",
     GroupsRemoved = "groups removed",
-    NodesQuiesced = "nodes that quiesced",
     Guards = "guards of leadership held",
-    GuardedWritesRefused = "late writes of earlier leaders refused",
     Commits = "entries committed",
-    SnapshotsMade = "snapshots made",
     SnapshotsInstalled = "snapshots installed",
-    SnapshotsTogether = "snapshots that hold up most nodes at once",
     ConfChanges = "membership changes",
     JointConfigurations = "joint configurations",
     Transfers = "leadership transfers done",
-    TransfersFailed = "leadership transfers failed",
     Commands = "commands applied for clients",
     CommandsUnknown = "commands whose outcome is unknown",
     CommandsRefused = "commands refused",
-    CommandsRepeated = "commands tried again",
     RequestsForbidden = "requests of a hostile client refused",
     ReadsLinearizable = "linearizable reads",
     ReadsLease = "lease reads",
-    ReadsFollower = "reads on a follower",
     ReadsLocal = "local reads",
     ReadsRefused = "reads refused",
     EntriesSent = "entries sent to followers",
     EntriesSentAgain = "entries sent to a follower again",
-    MessagesSent = "messages sent",
     MessagesLost = "messages lost",
     MessagesDoubled = "messages doubled",
     MessagesOvertaken = "messages overtaken",
-    MessagesCorrupted = "messages corrupted",
-    MessagesCut = "messages into a cut link",
-    MessagesDropped = "messages dropped by busy nodes",
-    MessagesHeldBack = "messages held back",
-    FaultStrayMessage = "faults: messages from non-members",
-    FaultHoldBack = "faults: messages held back",
-    FaultPartition = "faults: partitions",
-    FaultIsolation = "faults: isolations",
-    FaultOneWay = "faults: one-way cuts",
-    FaultFirewall = "faults: firewalls that reset connections",
-    FaultSwizzle = "faults: swizzles",
-    FaultDegradedNetwork = "faults: bad networks",
-    FaultCrash = "faults: power failures",
-    FaultKill = "faults: kills",
-    FaultCrashAll = "faults: power failures of all",
-    FaultTornWrite = "faults: crashes within a write",
-    FaultPause = "faults: pauses",
-    FaultWipe = "faults: disks lost",
-    FaultRestore = "faults: disks restored from a copy",
-    FaultCopiedDisk = "faults: disks copied to another node",
-    FaultSwappedDisks = "faults: disks swapped",
-    FaultAfterChange = "faults: nodes lost as they report a change",
-    FaultSlowDisk = "faults: slow disks",
-    FaultStallDisk = "faults: stalled disks",
-    FaultFullDisk = "faults: full disks",
-    StorageFull = "writes on disks without room",
-    FaultNoDescriptors = "faults: no descriptors",
-    FaultSlowMachine = "faults: slow state machines",
-    FaultSync = "faults: failed syncs",
-    FaultBitFlip = "faults: bits flipped",
-    FaultLogRefused = "faults: damaged logs refused",
-    FaultClockRate = "faults: clock rates",
-    FaultClockJump = "faults: clock jumps",
-    FaultClockStop = "faults: clocks stopped",
-    Upgrades = "nodes upgraded",
-    ProgressExpected = "looks at a cluster that had to make progress",
-    DisksRepaired = "restored disks brought up to date",
-    ForgottenPromises = "runs ended by a promise that a restored disk had forgotten",
-    NodesReplaced = "nodes replaced",
-    Restarts = "restarts",
-    StatesRecovered = "restarts with a state that is durable by itself",
     ClustersCreated = "clusters created by servers",
-    MemberListsIncomplete = "faults: incomplete lists of initial members",
-    DirectoriesDeleted = "faults: directories deleted while their servers ran",
-    DirectoriesEmptied = "faults: directories emptied",
-    DirectoriesDamaged = "faults: directories damaged",
-    BitsFlipped = "faults: bits flipped in the files of servers",
-    PagesZeroed = "faults: pages overwritten with zeros",
-    PagesMisplaced = "faults: pages overwritten with other pages",
-    PagesUnreadable = "faults: pages that cannot be read",
+    BitsFlipped = "bits flipped in the files of servers",
+    PagesZeroed = "pages overwritten with zeros",
+    PagesMisplaced = "pages overwritten with other pages",
+    PagesUnreadable = "pages that cannot be read",
     EntriesDamaged = "entries that damage has made unreadable",
     SnapshotsDamaged = "snapshots that damage has made unreadable",
     LogsEvacuated = "running logs that have survived the loss of both copies of a record",
@@ -116,37 +63,24 @@ counts! {
     DamageUndone = "damage taken back, because later faults had made it too much",
     AllCopiesReplaced = "entries without an intact copy that running servers replaced",
     WaitsForCopy = "groups that waited for the only intact copy of an entry",
-    DirectoriesRestored = "faults: directories restored from a copy",
     AdviceTaken = "servers started again as their error advised",
     ServersJoined = "servers that joined a cluster",
-    JoinsFailed = "faults: servers that vanished while they joined",
-    HealthChecks = "faults: checks of what the status says",
-    FailuresTolerated = "faults: servers killed because the status allowed it",
-    Outages = "faults: outages of a minority that clients got through",
-    ForeignServers = "faults: servers of another cluster at a known address",
+    StuckJoins = "joins that never ended, because a state on disk had failed",
+    FailuresTolerated = "servers killed because the status allowed it",
+    ForeignServers = "servers of another cluster at a known address",
     ReplicasMoved = "replicas moved",
     BackupsRestored = "backups restored",
     ServersReplaced = "servers that took the place of one whose data were lost",
     ServersRemoved = "servers removed",
-    ServersMoved = "servers with another address",
-    Renumberings = "changes of several addresses at once",
     AddressesRotated = "rotations of addresses among servers",
     ReadReplicasJoined = "read replicas joined",
     Promotions = "read replicas promoted",
     Demotions = "voters demoted",
-    ReplacementsCancelled = "replacements of servers cancelled",
     Disasters = "disasters after which the survivors went on",
     OldServersReturned = "servers that came back with the data of an earlier cluster",
-    ProgramsInstalled = "servers started with a program for another version of the state",
     OperationsRepeated = "operations repeated on another server",
     ConnectionsBroken = "connections of clients broken",
-    Migrations = "clusters whose servers were all replaced while clients were idle",
-    SlowQueries = "faults: queries that blocked a state machine or a thread for reads",
-    Overloads = "faults: clients that overloaded a server",
-    LogsBlocked = "faults: loggers that block for good",
     GreedyClients = "greedy clients that caused evictions of sessions",
-    LargeCommands = "large commands on slow links",
-    QuietPeriods = "periods without requests in which the log's time was checked",
     Comparisons = "groups whose digests were compared",
     DifferencesFound = "commands that were not deterministic, and were found",
     Rebuilds = "wrong replicas rebuilt",
@@ -157,14 +91,11 @@ counts! {
     ChangesTold = "changes told to clients that waited for them",
 }
 
-/// How often each [`Count`] has happened.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Counts([u64; Count::ALL.len()]);
-
-impl Default for Counts {
-    fn default() -> Self {
-        Self([0; Count::ALL.len()])
-    }
+/// How often each [`Count`] has happened, and how often each kind of action was executed or skipped.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Counts {
+    events: BTreeMap<Count, u64>,
+    actions: BTreeMap<(String, Option<&'static str>), u64>,
 }
 
 impl Counts {
@@ -175,30 +106,55 @@ impl Counts {
 
     /// Counts `times` events.
     pub(crate) fn add(&mut self, what: Count, times: u64) {
-        self.0[what as usize] += times;
+        *self.events.entry(what).or_default() += times;
     }
 
     /// Returns how often it has happened.
     #[must_use]
     pub fn of(&self, what: Count) -> u64 {
-        self.0[what as usize]
+        self.events.get(&what).copied().unwrap_or_default()
     }
 
-    /// Returns how many faults there were, of all kinds.
+    /// Counts an action, with the reason if it was skipped.
+    pub(crate) fn count_action(&mut self, action: &Action, skipped: Option<&'static str>) {
+        *self.actions.entry((action.kind(), skipped)).or_default() += 1;
+    }
+
+    /// Returns each [kind](Action::kind) of action with a reason for skipping it, and how often that has happened. Actions
+    /// that were executed have no reason.
+    pub fn actions(&self) -> impl Iterator<Item = (&str, Option<&'static str>, u64)> {
+        self.actions.iter().map(|((kind, skipped), times)| (kind.as_str(), *skipped, *times))
+    }
+
+    /// Returns how many actions were executed whose [kind](Action::kind) begins with this text, such as `Fault Crash`.
+    #[must_use]
+    pub fn executed(&self, kind: &str) -> u64 {
+        self.actions()
+            .filter(|(own, skipped, _)| own.starts_with(kind) && skipped.is_none())
+            .map(|it| it.2)
+            .sum()
+    }
+
+    /// Returns how many actions were executed, besides the operations of admins.
     #[must_use]
     pub fn faults(&self) -> u64 {
-        Count::ALL.iter().filter(|what| what.name().starts_with("faults: ")).map(|what| self.of(*what)).sum()
+        self.executed("") - self.executed("Admin")
     }
 }
 
 impl AddAssign<&Counts> for Counts {
     fn add_assign(&mut self, other: &Counts) {
-        self.0.iter_mut().zip(&other.0).for_each(|(sum, count)| *sum += count);
+        other.events.iter().for_each(|(what, times)| self.add(*what, *times));
+        other.actions.iter().for_each(|(key, times)| *self.actions.entry(key.clone()).or_default() += times);
     }
 }
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Count::ALL.iter().try_for_each(|what| writeln!(f, "{:>12}  {}", self.of(*what), what.name()))
+        self.events.iter().try_for_each(|(what, times)| writeln!(f, "{times:>12}  {}", what.name()))?;
+        self.actions().try_for_each(|(kind, skipped, times)| match skipped {
+            Some(reason) => writeln!(f, "{times:>12}  {kind}, skipped because {reason}"),
+            None => writeln!(f, "{times:>12}  {kind}"),
+        })
     }
 }

@@ -68,7 +68,7 @@ impl Failure {
         self
     }
 
-    /// Writes the plans (`plan.json`, `original.json`) and what happened (`trace.html`, `trace.txt`, `trace.script`) to
+    /// Writes the plans (`plan.json`, `original.json`) and what happened (`trace.html`, `trace.txt`) to
     /// a directory.
     ///
     /// # Errors
@@ -78,7 +78,6 @@ impl Failure {
         fs::write(directory.join("plan.json"), serde_json::to_vec_pretty(&self.plan)?)?;
         fs::write(directory.join("original.json"), serde_json::to_vec_pretty(&self.original)?)?;
         fs::write(directory.join("trace.html"), trace::html(&self.plan, &self.report))?;
-        fs::write(directory.join("trace.script"), trace::script(&self.report.trace))?;
         let mut file = BufWriter::new(fs::File::create(directory.join("trace.txt"))?);
         write!(file, "{}", self.report.trace)?;
         file.flush()
@@ -141,7 +140,7 @@ impl fmt::Display for Failure {
             "  seed {}, {}: shrunk from {planned} actions to {left} in {runs} runs",
             plan.seed, plan.profile
         )?;
-        let (nodes, clients) = (plan.voters + plan.learners + plan.spares, plan.clients.count);
+        let (nodes, clients) = (plan.voters + plan.spares, plan.clients.count);
         writeln!(f, "  nodes: {nodes}, clients: {clients}; what happens:")?;
         for planned in &plan.actions {
             writeln!(f, "    {:>9.3} s  {}", planned.at.as_secs_f64(), planned.action)?;

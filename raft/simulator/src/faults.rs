@@ -1,6 +1,6 @@
 //! Chooses which kinds of faults a plan may contain.
 
-use super::plan::{Action, MachineFault, NetworkConditions, Plan, ServerAction};
+use super::plan::{Action, Fault, NetworkConditions, Plan};
 
 /// The kinds of faults that may happen to a cluster. By default, all of them may happen:
 ///
@@ -11,13 +11,12 @@ use super::plan::{Action, MachineFault, NetworkConditions, Plan, ServerAction};
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Faults {
-    /// Messages are lost, duplicated, delayed, reordered or corrupted, or come from nodes that are not members. Links
-    /// are cut.
+    /// Links are slow or cut, connections break, and servers of other clusters answer at known addresses.
     pub network: bool,
     /// Processes are killed, lose power, are paused, get no file descriptors, have slow state machines, and are
     /// upgraded.
     pub processes: bool,
-    /// Disks are slow, full or lost, fail, are corrupted, are swapped, and are restored from an old backup.
+    /// Disks are slow, full or lost, fail, are damaged, and are restored from an old backup.
     pub disks: bool,
     /// Clocks run too fast or too slowly, jump, and stop.
     pub clocks: bool,
@@ -45,88 +44,62 @@ impl Faults {
             let NetworkConditions { delay_min, delay_max, .. } = plan.network;
             plan.network = NetworkConditions { delay_min, delay_max, ..NetworkConditions::fair() };
         }
-        if !self.clocks {
-            plan.clock_rates.clear();
-        }
     }
 
     const fn has(self, action: &Action) -> bool {
         match action {
-            Action::Isolate { .. }
-            | Action::Partition { .. }
-            | Action::Cut { .. }
-            | Action::Firewall { .. }
-            | Action::Swizzle { .. }
-            | Action::DegradeNetwork { .. }
-            | Action::StrayMessage { .. }
-            | Action::HoldBack { .. } => self.network,
-            Action::Crash { .. }
-            | Action::CrashAll { .. }
-            | Action::Pause { .. }
-            | Action::NoDescriptors { .. }
-            | Action::SlowMachine { .. }
-            | Action::Upgrade { .. } => self.processes,
-            Action::Wipe { .. }
-            | Action::BackUp
-            | Action::Restore { .. }
-            | Action::CopyDisk { .. }
-            | Action::SwapDisks { .. }
-            | Action::SlowDisk { .. }
-            | Action::StallDisk { .. }
-            | Action::FillDisk { .. }
-            | Action::FailSync { .. }
-            | Action::FlipBit { .. } => self.disks,
-            Action::ClockRate { .. } | Action::ClockJump { .. } | Action::ClockStop { .. } => self.clocks,
-            Action::Transfer { inbound_cut, .. } => self.operators && (self.network || inbound_cut.is_zero()),
-            Action::Campaign { .. }
-            | Action::AddVoter { .. }
-            | Action::AddLearner { .. }
-            | Action::Remove { .. }
-            | Action::Replace { .. }
-            | Action::ChangeJointly { .. }
-            | Action::FailAfterChange { .. }
-            | Action::CreateGroup
-            | Action::RemoveGroup => self.operators,
-            Action::Server(ServerAction::Machine { fault, .. }) => self.has_machine_fault(*fault),
-            Action::Server(
-                ServerAction::Admin { .. } | ServerAction::Migrate { .. } | ServerAction::Idle { .. },
-            ) => self.operators,
-            Action::Server(
-                ServerAction::Outage { .. }
-                | ServerAction::FailJoin { .. }
-                | ServerAction::Renumber { .. }
-                | ServerAction::CancelReplace { .. },
-            ) => self.operators && self.processes,
-            Action::Server(ServerAction::Disaster { .. } | ServerAction::RestoreBackup { .. }) => self.disks,
-            Action::Server(
-                ServerAction::RestartClients
-                | ServerAction::SlowQuery { .. }
-                | ServerAction::Overload { .. }
-                | ServerAction::KillAllUnderLoad { .. },
-            ) => self.processes,
-            Action::Server(
-                ServerAction::Diverge { .. } | ServerAction::Rebuild { .. } | ServerAction::Panic { .. },
-            ) => self.operators && self.processes,
-            Action::Server(ServerAction::CheckHealth { .. }) => self.network && self.processes && self.disks,
-            Action::Server(ServerAction::LargeCommand | ServerAction::GreedyClient) => {
-                self.network && self.operators
-            }
-            Action::Server(ServerAction::Corrupt(_)) => self.disks && self.processes,
-            Action::Server(ServerAction::Quiet { .. }) => self.network && self.processes,
+            Action::Fault { fault, .. } | Action::Endure { fault, .. } => self.has_fault(*fault),
+            Action::Admin { .. } | Action::Migrate { .. } | Action::Idle { .. } => self.operators,
+            Action::Outage { .. }
+            | Action::FailJoin { .. }
+            | Action::Renumber { .. }
+            | Action::CancelReplace { .. }
+            | Action::Diverge { .. }
+            | Action::Rebuild { .. }
+            | Action::Panic { .. } => self.operators && self.processes,
+            Action::Disaster { .. } | Action::RestoreBackup { .. } => self.disks,
+            Action::RestartClients
+            | Action::SlowQuery { .. }
+            | Action::Overload { .. }
+            | Action::KillAllUnderLoad { .. } => self.processes,
+            Action::CheckHealth { .. } => self.network && self.processes && self.disks,
+            Action::LargeCommand | Action::GreedyClient => self.network && self.operators,
+            Action::Corrupt(_) => self.disks && self.processes,
+            Action::Quiet { .. } | Action::CatchUp => self.network && self.processes,
         }
     }
 
-    const fn has_machine_fault(self, fault: MachineFault) -> bool {
+    const fn has_fault(self, fault: Fault) -> bool {
         match fault {
-            MachineFault::Unreachable | MachineFault::SlowLinks | MachineFault::ForeignServer => self.network,
-            MachineFault::Stop | MachineFault::BlockLog => self.processes,
-            MachineFault::CrashInWrite(_)
-            | MachineFault::DamageDirectory { .. }
-            | MachineFault::DeleteDirectory
-            | MachineFault::CopyDirectory => self.disks,
-            MachineFault::OmitInitialMember(_) | MachineFault::Install { .. } | MachineFault::Move { .. } => {
-                self.operators
-            }
+            Fault::Isolate(_)
+            | Fault::Unreachable
+            | Fault::Partition(_)
+            | Fault::Cut(_)
+            | Fault::Firewall(_)
+            | Fault::SlowLinks
+            | Fault::SlowClientLinks
+            | Fault::DegradeNetwork(_)
+            | Fault::ForeignServer => self.network,
+            Fault::Crash(_)
+            | Fault::CrashAll
+            | Fault::Stop
+            | Fault::Pause
+            | Fault::NoDescriptors
+            | Fault::SlowStateMachine(_)
+            | Fault::BlockLog
+            | Fault::Install { .. } => self.processes,
+            Fault::CrashInWrite(_)
+            | Fault::SlowDisk(_)
+            | Fault::StallDisk
+            | Fault::FullDisk
+            | Fault::FailSync
+            | Fault::EmptyDirectory
+            | Fault::DamageDirectory { .. }
+            | Fault::DeleteDirectory
+            | Fault::CopyDirectory
+            | Fault::RestoreDirectory => self.disks,
+            Fault::ClockRate(_) | Fault::ClockJump => self.clocks,
+            Fault::OmitInitialMember(_) | Fault::Move { .. } => self.operators,
         }
     }
 }

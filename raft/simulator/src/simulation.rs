@@ -6,14 +6,12 @@ use super::{
     counts::Counts,
     failure::Failure,
     faults::Faults,
-    nodes::NodeCluster,
-    panics,
     plan::{Plan, Profile},
     servers,
     summary::CheckSummary,
-    trace::{Trace, What},
-    violation::{BrokenGuarantee, Violation},
-    workload::{AnyWorkload, Workload},
+    trace::Trace,
+    typed::Typed,
+    violation::Violation,
 };
 
 /// The environment variable that makes [`Simulation::check`] run only one seed.
@@ -93,15 +91,15 @@ impl Simulation {
     /// the beginning to the end, with every profile. By default, the profile and the seed decide whether there are
     /// further groups, and these may be created and removed during the fault phase.
     ///
-    /// [`Workload::for_another_group`] creates the workload of each further group. If these workloads need to know
+    /// [`for_another_group`](crate::typed::TypedWorkload::for_another_group) creates the workload of each further group. If these workloads need to know
     /// about each other, they can share an `Rc`.
     pub fn groups(mut self, groups: usize) -> Self {
         self.groups = Some(groups);
         self
     }
 
-    /// Has operators take a backup under load, and restore it a little later. Only for [typed](crate::typed) workloads,
-    /// which [are told](crate::typed::TypedWorkload::on_restore) that acknowledged commands may be lost.
+    /// Has operators take a backup under load, and restore it a little later. The workload
+    /// [is told](crate::typed::TypedWorkload::on_restore) that acknowledged commands may be lost.
     pub fn restores(mut self) -> Self {
         self.restores = true;
         self
@@ -135,7 +133,7 @@ impl Simulation {
             plan.actions.retain(|planned| planned.at < fault_phase);
         }
         if let Some(clients) = self.clients {
-            plan.set_clients(clients);
+            plan.clients.count = clients;
         }
         if let Some(groups) = self.groups {
             plan.set_groups(groups);
@@ -147,7 +145,7 @@ impl Simulation {
         plan
     }
 
-    /// Runs the simulation once. If it causes a violation, runs it some more times, each time with a clone of the
+    /// Runs the simulation once. If it causes a violation, runs it some more times, each time with a new
     /// workload, to find the smallest plan that causes it.
     ///
     /// # Errors
@@ -156,12 +154,12 @@ impl Simulation {
     /// # Panics
     /// Panics if the plan cannot be executed, for example because its fault phase lasts for days.
     #[track_caller]
-    #[expect(
-        clippy::needless_pass_by_value,
-        reason = "a caller that runs it once does not have to borrow it"
-    )]
-    pub fn try_run<W: AnyWorkload + Clone>(&self, workload: W) -> Result<Report, Box<Failure>> {
-        self.try_run_with(&|| workload.clone())
+    pub fn try_run(&self, workload: impl Fn() -> Typed) -> Result<Report, Box<Failure>> {
+        let plan = self.to_valid_plan();
+        let report = run(plan.clone(), workload(), false);
+        let Some(violation) = report.violation else { return Ok(report) };
+        let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
+        Err(Box::new(Failure::explain(plan, violation, &again).keep()))
     }
 
     /// Does the same as [`try_run`](Self::try_run), for a test.
@@ -170,23 +168,23 @@ impl Simulation {
     /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it, and how
     /// to run it again. Also panics if the plan cannot be executed.
     #[track_caller]
-    pub fn run<W: AnyWorkload + Clone>(&self, workload: W) -> Report {
+    pub fn run(&self, workload: impl Fn() -> Typed) -> Report {
         self.try_run(workload).unwrap_or_else(|failure| fail(&failure.to_string()))
     }
 
     /// Runs one simulation for each seed, each with its own workload.
     ///
     /// Two environment variables choose other seeds, without a change of the test. `QUORATE_SEED=7` runs only the seed
-    /// 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from the first of `seeds` on. So a test can
+    /// 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from that one or the first of `seeds` on. So a test can
     /// be short while you work, and thorough at night.
     ///
     /// # Panics
     /// Panics like [`run`](Self::run), and also if one of these variables is not a number.
     #[track_caller]
-    pub fn check<W: AnyWorkload>(
+    pub fn check(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> W,
+        workload: impl Fn() -> Typed,
     ) -> CheckSummary {
         Self::try_check(seeds, settings, workload).unwrap_or_else(|failure| fail(&failure.to_string()))
     }
@@ -199,14 +197,14 @@ impl Simulation {
     /// # Panics
     /// Panics if a plan cannot be executed, or if `QUORATE_SEED` or `QUORATE_SEEDS` is not a number.
     #[track_caller]
-    pub fn try_check<W: AnyWorkload>(
+    pub fn try_check(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> W,
+        workload: impl Fn() -> Typed,
     ) -> Result<CheckSummary, Box<Failure>> {
         let mut checked = CheckSummary::default();
         for seed in selected(seeds, number_from_environment(SEED), number_from_environment(SEEDS)) {
-            checked.add(&settings(Self::new(seed)).try_run_with(&workload)?);
+            checked.add(&settings(Self::new(seed)).try_run(&workload)?);
         }
         Ok(checked)
     }
@@ -218,10 +216,10 @@ impl Simulation {
     /// # Panics
     /// Panics if a plan cannot be executed, or if `QUORATE_SEED` is not a number.
     #[track_caller]
-    pub fn first_violation<W: AnyWorkload>(
+    pub fn first_violation(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> W,
+        workload: impl Fn() -> Typed,
     ) -> Option<(u64, Violation)> {
         selected(seeds, number_from_environment(SEED), None).find_map(|seed| {
             let plan = settings(Self::new(seed)).to_valid_plan();
@@ -237,35 +235,19 @@ impl Simulation {
         }
         plan
     }
-
-    #[track_caller]
-    fn try_run_with<W: AnyWorkload>(&self, workload: &dyn Fn() -> W) -> Result<Report, Box<Failure>> {
-        let plan = self.to_valid_plan();
-        let report = run(plan.clone(), workload(), false);
-        match report.violation {
-            None => Ok(report),
-            Some(violation) => {
-                let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
-                Err(Box::new(Failure::explain(plan, violation, &again).keep()))
-            }
-        }
-    }
 }
 
-/// Returns the seed `only`, if it is given. Otherwise returns `count` seeds from the first of `seeds` on, or all `seeds`.
+/// Returns `count` seeds from `from` on. Without `from`, they begin with the first of `seeds`. Without both, they are `seeds`.
 fn selected(
     seeds: impl IntoIterator<Item = u64>,
-    only: Option<u64>,
+    from: Option<u64>,
     count: Option<u64>,
 ) -> impl Iterator<Item = u64> {
     let mut seeds = seeds.into_iter();
-    let first = only.or_else(|| seeds.next());
-    let last = match (only, count) {
-        (None, Some(count)) => first.map(|first| first.saturating_add(count.saturating_sub(1))),
-        _ => first,
-    };
+    let first = from.or_else(|| seeds.next());
+    let last = first.map(|first| first.saturating_add(count.unwrap_or(1).saturating_sub(1)));
     let range = first.zip(last).map(|(first, last)| first..=last);
-    let rest = (only.is_none() && count.is_none()).then_some(seeds);
+    let rest = (from.is_none() && count.is_none()).then_some(seeds);
     range.into_iter().flatten().chain(rest.into_iter().flatten())
 }
 
@@ -303,76 +285,68 @@ pub struct Report {
 
 /// Executes a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
 ///
-/// A [typed](crate::typed) workload runs on whole servers with any plan. A plan for [whole servers](Plan::servers) ignores
-/// any other workload.
+/// With `None`, the clients use the simulator's own state, which tests only the library.
 #[must_use]
-pub fn run<W: AnyWorkload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
-    workload.execute(plan, keeps_records)
-}
-
-/// Implements [`Workload::execute_on_nodes`].
-pub(super) fn execute<W: Workload>(plan: Plan, workload: W, keeps_records: bool) -> Report {
-    if plan.servers {
-        return servers::run(plan, Vec::new(), keeps_records);
-    }
-    let mut cluster = NodeCluster::new(plan, workload, keeps_records);
-    let end = panics::listen(|| cluster.run());
-    let requests = cluster.requests();
-    report(cluster, requests, end)
-}
-
-/// Creates the report of a cluster. `end` is the result of the simulation, or the message of its panic. `heard` is the
-/// message of the first panic.
-fn report<W: Workload>(
-    mut cluster: NodeCluster<W>,
-    requests: u64,
-    (end, heard): (Result<Result<(), Violation>, String>, Option<String>),
-) -> Report {
-    let violation = match end {
-        Ok(end) => end.err().map(|violation| with_descriptions(violation, heard)),
-        Err(words) => {
-            let violation = BrokenGuarantee::new(Violation::NO_PANIC, heard.unwrap_or(words)).seen(
-                cluster.now,
-                cluster.group.number,
-                None,
-            );
-            cluster.record(None, What::Violation(violation.to_string()));
-            Some(violation)
-        }
-    };
-    Report { simulated: cluster.now, counts: cluster.counts, requests, trace: cluster.trace, violation }
-}
-
-/// Adds the location of a panic that the runtime has caught, because the runtime does not know it.
-fn with_descriptions(violation: Violation, heard: Option<String>) -> Violation {
-    match heard {
-        Some(message) if violation.guarantee == Violation::NO_PANIC => Violation { message, ..violation },
-        Some(_) | None => violation,
-    }
+pub fn run(plan: Plan, workload: impl Into<Option<Typed>>, keeps_records: bool) -> Report {
+    let workloads = workload.into().map(|workload| workload.for_groups(plan.groups.len()));
+    servers::run(plan, workloads.unwrap_or_default(), keeps_records)
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use quorate::Replicated;
+
     use super::*;
     use crate::{
-        plan::{Action, GroupSettings},
-        tests::{Adding, Sum},
+        Random,
+        plan::GroupSettings,
+        typed::{Step, TypedWorkload, typed},
     };
 
-    /// Returns a workload that adds numbers until the sum is too large.
-    fn bounded(most: u64) -> Adding {
-        Adding::checked(
-            move |Sum(sum)| {
-                if *sum <= most { Ok(()) } else { Err(format!("{sum} is more than {most}")) }
-            },
-        )
+    #[derive(Clone, serde::Serialize, serde::Deserialize)]
+    struct Sum(u64);
+
+    impl Replicated for Sum {
+        type Command = u64;
+        type Reply = ();
+
+        fn apply(&mut self, more: u64) {
+            self.0 += more;
+        }
+    }
+
+    /// A workload that adds numbers, with the check for the sum of every replica.
+    struct Adding(fn(u64) -> Result<(), String>);
+
+    impl TypedWorkload for Adding {
+        type State = Sum;
+
+        fn state(&self) -> Sum {
+            Sum(0)
+        }
+
+        fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
+            Step::Call(1 + random.below(100))
+        }
+
+        fn check(&self, sum: &Sum) -> Result<(), String> {
+            self.0(sum.0)
+        }
+    }
+
+    fn bounded<const MOST: u64>() -> Typed {
+        typed(Adding(|sum| if sum <= MOST { Ok(()) } else { Err(format!("{sum} is more than {MOST}")) }))
+    }
+
+    fn short(simulation: Simulation) -> Simulation {
+        simulation.nodes(1).clients(1).faults(Faults::none()).fault_phase(Duration::from_secs(1))
     }
 
     #[test]
     fn a_broken_invariant_is_told_with_the_way_to_see_it_again() {
-        let failure = Simulation::new(3).try_run(bounded(100)).expect_err("the sum grows");
+        let failure = short(Simulation::new(3)).try_run(bounded::<100>).expect_err("the sum grows");
         assert_eq!(failure.violation.guarantee, "the workload's invariant");
         let text = failure.to_string();
         assert!(text.contains("is more than 100"), "{text}");
@@ -382,25 +356,24 @@ mod tests {
 
     #[test]
     fn a_panic_of_the_workload_breaks_a_promise_and_says_where() {
-        let bounded = Adding::checked(|Sum(sum)| {
-            assert!(*sum <= 100, "{sum} is too much");
+        let bounded = Adding(|sum| {
+            assert!(sum <= 100, "{sum} is too much");
             Ok(())
         });
-        let failure = Simulation::new(3).try_run(bounded).expect_err("the sum grows");
-        assert_eq!(failure.violation.guarantee, Violation::NO_PANIC);
-        let message = &failure.violation.message;
+        let violation = run(short(Simulation::new(3)).to_plan(), typed(bounded), false).violation.unwrap();
+        assert_eq!(violation.guarantee, Violation::NO_PANIC);
+        let message = &violation.message;
         assert!(message.contains("is too much, at ") && message.contains("simulation.rs:"), "{message}");
     }
 
     #[test]
     fn a_check_stops_at_the_first_seed_that_fails_and_counts_the_others() {
-        let short = |simulation: Simulation| simulation.fault_phase(Duration::from_secs(2));
-        let checked = Simulation::check(1..=5, short, Adding::new);
+        let checked = Simulation::check(1..=5, short, bounded::<{ u64::MAX }>);
         assert_eq!(checked.seeds, 5);
-        assert!(checked.requests > 0 && checked.simulated >= Duration::from_secs(10), "{checked}");
+        assert!(checked.requests > 0 && checked.simulated >= Duration::from_secs(5), "{checked}");
 
         // Every applied command violates this.
-        let failure = Simulation::try_check(7..=9, short, || bounded(0)).expect_err("the sum grows");
+        let failure = Simulation::try_check(7..=9, short, bounded::<0>).expect_err("the sum grows");
         assert_eq!(failure.original.seed, 7);
     }
 
@@ -410,18 +383,16 @@ mod tests {
         assert_eq!(runs(None, None), [3, 4, 9]);
         assert_eq!(runs(None, Some(5)), [3, 4, 5, 6, 7]);
         assert_eq!(runs(None, Some(1)), [3]);
-        assert_eq!(runs(Some(8), Some(5)), [8]);
+        assert_eq!((runs(Some(8), None), runs(Some(8), Some(2))), (vec![8], vec![8, 9]));
         assert_eq!(selected([], None, Some(5)).next(), None);
     }
 
     #[test]
     fn a_workload_that_does_not_do_the_same_again_is_told_so() {
-        let short = Simulation::new(3).fault_phase(Duration::from_secs(1));
-        let has_found_fault = AtomicBool::new(false);
-        let moody = Adding::checked(move |_| {
-            if has_found_fault.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("just so".to_owned()) }
-        });
-        let failure = short.try_run(moody).expect_err("it finds fault");
+        static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+        let moody =
+            |_| if HAS_FAILED.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("just so".to_owned()) };
+        let failure = short(Simulation::new(3)).try_run(|| typed(Adding(moody))).expect_err("it fails once");
         assert_eq!(failure.violation.guarantee, Violation::DETERMINISM);
         assert!(failure.violation.message.contains("just so"), "{failure}");
     }
@@ -429,7 +400,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "this simulation cannot be run: ")]
     fn a_plan_that_cannot_be_carried_out_is_refused() {
-        Simulation::new(1).fault_phase(Duration::from_secs(1_000_000)).run(Adding::new());
+        Simulation::new(1).fault_phase(Duration::from_secs(1_000_000)).run(bounded::<0>);
     }
 
     #[test]
@@ -451,18 +422,6 @@ mod tests {
                 assert_eq!(plan.validate(), Ok(()));
                 let is_whole = |group: &GroupSettings| group.voters.len() as u64 == plan.voters;
                 assert!(plan.groups.len() == 2 && plan.groups.iter().all(is_whole));
-                assert!(plan.groups.iter().all(|group| group.clients == 3));
-                let further = plan.actions.iter().filter(|planned| planned.group > 0);
-                let mut changes = further.filter(|planned| {
-                    matches!(
-                        planned.action,
-                        Action::CreateGroup
-                            | Action::RemoveGroup
-                            | Action::Remove { .. }
-                            | Action::Replace { .. }
-                    )
-                });
-                assert_eq!(changes.next(), None, "{profile}, seed {seed}");
             }
         }
     }
@@ -472,5 +431,18 @@ mod tests {
         let plan = Simulation::new(1).clients(2).nodes(5).fault_phase(Duration::from_secs(3)).to_plan();
         assert_eq!((plan.clients.count, plan.voters, plan.fault_phase), (2, 5, Duration::from_secs(3)));
         assert!(plan.actions.iter().all(|planned| planned.at < plan.fault_phase));
+    }
+
+    /// Cargo unifies features. If this library enables a feature of `serde_json`, it is enabled for its users' own types
+    /// too. With `arbitrary_precision`, a number in an internally tagged enum cannot be read as `f64`.
+    #[test]
+    fn numbers_in_enums_of_users_can_be_read() {
+        #[derive(serde::Deserialize, PartialEq, Debug)]
+        #[serde(tag = "kind")]
+        enum Shape {
+            Circle { radius: f64 },
+        }
+        let circle: Shape = serde_json::from_str(r#"{"kind":"Circle","radius":1.5}"#).unwrap();
+        assert_eq!(circle, Shape::Circle { radius: 1.5 });
     }
 }

@@ -14,7 +14,8 @@ pub struct Violation {
     pub message: String,
     /// The time since the beginning.
     pub at: Duration,
-    /// The group, counted from 0. It is always 0, unless the plan has [several groups](crate::plan::Plan::groups).
+    /// The group. The main group is 0, and the [named ones](crate::plan::Plan::groups) follow. A violation on a single
+    /// node has the id of its group instead.
     pub group: usize,
     /// The node, if the violation concerns a single one.
     pub node: Option<NodeId>,
@@ -25,6 +26,8 @@ impl Violation {
     pub const NO_PANIC: &str = "absence of panics";
     /// The guarantee that is violated if a workload or its state machine is not deterministic.
     pub const DETERMINISM: &str = "determinism";
+    /// A server must be able to join while a group whose state is on disk has failed. The library does not ensure that yet.
+    pub const JOIN_AFTER_FAILURE: &str = "end of a join after a failure";
     /// After the last fault, the cluster must work again within a time limit.
     pub(crate) const RECOVERY: &str = "recovery after all faults";
     /// In the end, all members must have the same state.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{FileSystem, net::Event};
+use crate::consensus::RawNode;
 
 /// A value of which each simulated thread has its own.
 pub type Local = std::rc::Rc<dyn Any>;
@@ -78,6 +79,9 @@ pub trait Env {
         key: usize,
         create: fn() -> Arc<dyn Any + Send + Sync>,
     ) -> Arc<dyn Any + Send + Sync>;
+
+    /// Is called when the process starts a node of the group with this id. The simulator adds its tracer then.
+    fn observe(&self, group: u32, node: &mut RawNode);
 }
 
 /// Identifies a simulated connection, listener or poller.

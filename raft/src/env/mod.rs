@@ -101,6 +101,13 @@ pub(crate) fn executable_id() -> u64 {
     }
 }
 
+/// Shows the simulator a node that is starting.
+pub(crate) fn observe(group: u32, node: &mut crate::consensus::RawNode) {
+    if let Some(env) = simulated() {
+        env.observe(group, node);
+    }
+}
+
 /// Returns the limit of open file descriptors of this process (`ulimit -n`), or `None` if there is none.
 pub(crate) fn max_descriptors() -> Option<u64> {
     match simulated() {

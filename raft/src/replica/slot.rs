@@ -211,8 +211,8 @@ fn start_node<S: State>(
         machine.set_limits(limits);
     }
     (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
-    // Every server changes the metadata through its own replica. Without this, an operation on a follower never ends.
-    raft.forward_proposals |= is_main;
+    // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
+    raft.forward_proposals = true;
     let node = resources.host.start_supervised(
         raft,
         options,

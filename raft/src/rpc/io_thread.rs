@@ -22,7 +22,7 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::{Kind, raise},
-    runtime::{Completion, Outcome, Ticket, simulated::panic_message},
+    runtime::{Completion, Outcome, Ticket, panic_message},
     transport::tcp::{ClientConnection, Role},
 };
 

@@ -49,11 +49,6 @@ impl Ticker {
         Self { tick, next: next_tick_at(tick, now) }
     }
 
-    /// Returns the time until the next tick.
-    pub(crate) fn until_next(&self, now: Duration) -> Duration {
-        self.next.saturating_sub(now)
-    }
-
     /// Returns whether at least one tick was missed, so that more time has passed than the ticks show.
     pub(crate) fn has_missed_tick(&self, now: Duration) -> bool {
         now >= self.next.saturating_add(self.tick)
@@ -93,7 +88,7 @@ mod tests {
             assert!(!ticker.take_due(PERIOD * number - Duration::from_millis(1)));
             assert!(ticker.take_due(PERIOD * number + late));
         }
-        assert_eq!(ticker.until_next(PERIOD * 9 + late), PERIOD - late);
+        assert_eq!(ticker.next, PERIOD * 10);
     }
 
     #[test]
@@ -104,6 +99,6 @@ mod tests {
         assert!(ticker.take_due(woken));
         assert!(!ticker.has_missed_tick(woken));
         assert!(!ticker.take_due(woken));
-        assert_eq!(ticker.until_next(woken), PERIOD);
+        assert_eq!(ticker.next, woken + PERIOD);
     }
 }

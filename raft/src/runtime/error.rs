@@ -1,6 +1,6 @@
 //! The errors of starting a node, and the reasons why a node has stopped.
 
-use std::{any::Any, fmt, io, sync::Arc};
+use std::{any::Any, fmt, io, sync::Arc, time::Duration};
 
 use super::options::OptionsError;
 use crate::{
@@ -76,6 +76,16 @@ pub enum StartError {
         max: usize,
         /// The maximum size that would be needed.
         needed: usize,
+    },
+    /// [`Options::request_timeout`](super::Options::request_timeout) is less than two election timeouts.
+    #[error(
+        "request_timeout is {timeout:?}, so requests would fail at every election: raise it to at least {needed:?}"
+    )]
+    RequestTimeoutTooShort {
+        /// Its value.
+        timeout: Duration,
+        /// The length of two election timeouts.
+        needed: Duration,
     },
     /// The operating system could not start a thread.
     #[error("cannot start a thread for the node: check the limits of this process ({0})")]

@@ -31,7 +31,6 @@
 //!
 //! A [`Driver`](driver::Driver) makes all decisions. It uses no threads, channels or clocks. A
 //! [`Writer`](driver::writer::Writer) and an [`Applier`](driver::applier::Applier) execute its jobs, on any thread.
-//! So the simulator can run all of them, and the loop itself, in one thread, and can decide how long each job takes.
 //!
 //! Only the applier and the [`Handle`] know the type of the state machine. The loop passes clients and queries on
 //! without looking at them. So the loop is compiled once, with the library, and not again for each state machine.
@@ -52,7 +51,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod driver;
-mod error;
+pub(crate) mod error;
 pub(crate) mod guard;
 pub(crate) mod handle;
 mod host;
@@ -70,12 +69,12 @@ mod test_state_machine;
 
 pub use crate::health::{Condition, Severity};
 pub(crate) use clock::{Clock, SystemClock};
+pub use driver::requests::exports::Export;
 pub(crate) use driver::{
     applier::supervisor::Supervisor,
     call_times::TimedCall,
     snapshot::checkpoint::{apply_and_commit, open_checkpoint_marker},
 };
-pub use driver::{membership::goal::MembershipGoal, requests::exports::Export};
 pub(crate) use error::panic_message;
 pub use error::{Part, StartError, StopReason};
 pub use handle::{Handle, status_changes::StatusChanges};
@@ -94,26 +93,3 @@ pub use request::{
 pub use scheduler::Workers;
 pub(crate) use scheduler::runs_a_loop;
 pub use status::{Counters, MemberReport, NodeStatus, failure::Failure};
-
-/// The parts of a node that the simulator runs itself.
-pub(crate) mod simulated {
-    pub use crate::runtime::{
-        driver::{
-            Driver,
-            applier::Applier,
-            jobs::{ApplyJob, ApplyReport, Questions, WriteJob, WriteReport},
-            snapshot::{SnapshotMade, SnapshotTask},
-            writer::Writer,
-        },
-        error::panic_message,
-        leadership::changes::{GuardChange, GuardReader},
-        main_loop::{
-            Effects, MainLoop,
-            apply_reports::ApplyReports,
-            mailbox::{Control, PeerEvent, Request, Senders, channels},
-        },
-        quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals, SilenceAction},
-        request::completion::{Completion, ReplySender},
-        scheduler::LoopWaker,
-    };
-}

@@ -34,8 +34,8 @@ pub struct Options {
     /// By default, a command is refused at once if no leader is known, so that its client can ask another node. If you
     /// set a timeout, the command first waits a fifth of it for a leader. Set it if your clients cannot ask another node.
     ///
-    /// If this is less than a few election timeouts, requests fail at every change of leaders. If it is too large,
-    /// clients wait for a cluster that has no quorum.
+    /// A node does not start with less than two election timeouts, because requests would fail at every change of
+    /// leaders. If this is too large, clients wait for a cluster that has no quorum.
     pub request_timeout: Option<Duration>,
 
     /// The maximum time, in ticks, for which a node that is [stopped](super::Node::stop) first tries to transfer its
@@ -182,17 +182,13 @@ impl Options {
 
     /// Returns how long a command waits for a leader if none is known.
     pub(crate) fn leader_timeout_ticks(&self) -> u64 {
-        self.overrides.leader_timeout_ticks.unwrap_or_else(|| self.request_ticks().unwrap_or(0) / 5).into()
+        u64::from(self.request_ticks().unwrap_or(0) / 5)
     }
 
-    /// Returns how long a command in the log may stay undecided.
-    pub(crate) fn unknown_after_ticks(&self, election_ticks: u64) -> u64 {
-        self.overrides.unknown_after_ticks.or(self.request_ticks()).map_or(10 * election_ticks, u64::from)
-    }
-
-    /// Returns how long the node repeats a query that no leader has confirmed.
-    pub(crate) fn read_timeout_ticks(&self, election_ticks: u64) -> u64 {
-        self.overrides.read_timeout_ticks.or(self.request_ticks()).map_or(10 * election_ticks, u64::from)
+    /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that no leader
+    /// has confirmed.
+    pub(crate) fn request_timeout_ticks(&self, election_ticks: u64) -> u64 {
+        self.request_ticks().map_or(10 * election_ticks, u64::from)
     }
 
     fn request_ticks(&self) -> Option<u32> {
@@ -216,9 +212,7 @@ mod tests {
     fn request_timeout_decides_how_long_commands_and_queries_wait() {
         let ticks = |request_timeout, election_ticks| {
             let options = Options { request_timeout, ..Options::default() };
-            let unknown_after = options.unknown_after_ticks(election_ticks);
-            assert_eq!(options.read_timeout_ticks(election_ticks), unknown_after);
-            (options.leader_timeout_ticks(), unknown_after)
+            (options.leader_timeout_ticks(), options.request_timeout_ticks(election_ticks))
         };
         assert_eq!(ticks(None, 10), (0, 100));
         assert_eq!(ticks(None, 30), (0, 300));

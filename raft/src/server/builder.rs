@@ -56,8 +56,8 @@ pub(super) struct Settings {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerConfig {
-    /// The configuration of Raft. The server chooses the node's id and the random seed itself. The main group always
-    /// [forwards proposals](Config::forward_proposals), because the servers need that for their own commands.
+    /// The configuration of Raft. The server chooses the node's id and the random seed itself. It always
+    /// [forwards proposals](Config::forward_proposals), because any server accepts commands.
     pub raft: Config,
     /// The options of the node's runtime.
     pub node: Options,

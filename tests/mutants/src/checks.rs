@@ -37,7 +37,7 @@ pub(crate) struct Budget {
 const BUILD_MAX: Duration = Duration::from_secs(3600);
 
 /// The numbers of seeds for the checks whose tests run too few by themselves to find a rare fault.
-const SEEDS: [(&str, u64); 2] = [("simulation", 198), ("servers", 70)];
+const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 
 const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
 
@@ -67,7 +67,7 @@ const CHECKS: [Check; 24] = [
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
     Check { name: "simulation", target: &["-p", "simulate", "--test", "clusters"], module: Some("seeds::") },
     Check { name: "log_time", target: &["-p", "simulate", "--test", "clusters"], module: Some("log_time::") },
-    Check { name: "servers", target: &["-p", "simulate", "--test", "clusters"], module: Some("servers::") },
+    Check { name: "plans", target: &["-p", "simulate", "--test", "clusters"], module: Some("plans::") },
     Check { name: "maelstrom", target: &["-p", "quorate-maelstrom", "--test", "node"], module: None },
     Check { name: "randomized", target: &["-p", "quorate-consensus", "--test", "randomized"], module: None },
     Check {

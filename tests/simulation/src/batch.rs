@@ -38,6 +38,8 @@ pub struct Batch {
     pub limits: Limits,
     /// The number of threads.
     pub jobs: usize,
+    /// Whether violations are only printed, and never end the batch.
+    pub keeps_going: bool,
 }
 
 /// When a batch ends.
@@ -107,11 +109,14 @@ impl Batch {
         loop {
             match reports.recv_timeout(PERIOD) {
                 Ok((case, report)) => {
-                    let is_news = summary.add(case, &report);
+                    let is_news = summary.add(case, &report) && !self.keeps_going;
                     if let Some(violation) = report.violation {
                         progress.pause(|| store.keep(case, violation, is_news, out))?;
                     }
-                    is_enough.fetch_or(summary.violations() >= VIOLATIONS_MAX, Ordering::Relaxed);
+                    is_enough.fetch_or(
+                        !self.keeps_going && summary.violations() >= VIOLATIONS_MAX,
+                        Ordering::Relaxed,
+                    );
                 }
                 Err(mpsc::RecvTimeoutError::Timeout) => {}
                 Err(mpsc::RecvTimeoutError::Disconnected) => break,

@@ -9,7 +9,7 @@ use quorate_simulator::plan::{Plan, Profile};
 pub struct Cases {
     /// The first seed.
     pub from: u64,
-    /// The profiles. If there are none, the profile `liveness_phase` is used.
+    /// The profiles. If there are none, the profile `mixed` is used.
     pub profiles: Vec<Profile>,
     /// The numbers of voters. If there are none, the seed decides.
     pub voters: Vec<u64>,
@@ -30,7 +30,7 @@ impl Cases {
     /// Returns the case for this seed. It does not depend on the first seed.
     #[must_use]
     pub fn of_seed(&self, seed: u64) -> Case {
-        let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Baseline);
+        let profile = in_turn(&self.profiles, seed).unwrap_or(Profile::Mixed);
         // With the quotient, all combinations of profiles and numbers of voters occur.
         let round = seed / (self.profiles.len() as u64).max(1);
         Case { seed, profile, voters: in_turn(&self.voters, round) }

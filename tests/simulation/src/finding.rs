@@ -89,7 +89,7 @@ fn sizes(original: &Plan, plan: &Plan) -> String {
     let of = |plan: &Plan| {
         [
             ("actions", plan.actions.len() as u64),
-            ("nodes", plan.voters + plan.learners + plan.spares),
+            ("nodes", plan.voters + plan.spares),
             ("clients", plan.clients.count as u64),
             ("requests", plan.clients.requests),
         ]

@@ -13,7 +13,6 @@ use simulations::{
     attempt::{Times, attempt},
     options::CommandLine,
     replay::{ReplayError, replay},
-    tla,
 };
 
 /// The directory for violations.
@@ -25,13 +24,9 @@ fn main() -> ExitCode {
         error.exit();
     }
     let mut out = io::stdout();
-    let done = match (&options.plan, &options.tla) {
-        (Some(path), _) => replay(simulations::simulate, path, options.trace, &mut out),
-        (None, Some(path)) => {
-            let plan = options.batch().cases.nth(0).plan();
-            tla::record(simulations::simulate, plan, path, &mut out).map_err(ReplayError::from)
-        }
-        (None, None) => run(&options).map_err(ReplayError::from),
+    let done = match &options.plan {
+        Some(path) => replay(simulations::simulate, path, options.trace, &mut out),
+        None => run(&options).map_err(ReplayError::from),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,

@@ -29,8 +29,7 @@ pub struct CommandLine {
     /// The number of voters, used in turn [default: the seed decides].
     #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..=15))]
     pub nodes: Vec<u64>,
-    /// The profiles, used in turn [default: all for nodes; bootstrap, servers, clients, disasters, sharded, bugs and
-    /// damage are for whole servers].
+    /// The profiles, used in turn [default: all].
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub profile: Vec<Profile>,
     /// The number of concurrent simulations [default: one for each core].
@@ -42,10 +41,9 @@ pub struct CommandLine {
     /// Print everything that happens. Only for a plan or a single seed.
     #[arg(long)]
     pub trace: bool,
-    /// Write what the nodes do to this file, for the model checker TLC. Only for a single seed, without the faults and
-    /// settings that etcd's TLA+ specification does not have.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["plan", "trace"])]
-    pub tla: Option<PathBuf>,
+    /// Only print each violation: do not make its plan smaller, and do not stop after twenty.
+    #[arg(long)]
+    pub keep_going: bool,
 }
 
 impl CommandLine {
@@ -56,14 +54,6 @@ impl CommandLine {
     pub fn check(&self) -> Result<(), clap::Error> {
         if self.trace && self.plan.is_none() && self.seeds != Some(1) {
             let advice = "--trace prints millions of lines: give it with --seeds 1, or with --plan";
-            return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
-        }
-        if self.tla.is_some() && self.seeds != Some(1) {
-            let advice = "--tla records one simulation: give it with --seeds 1";
-            return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
-        }
-        if self.tla.is_some() && !cfg!(debug_assertions) {
-            let advice = "--tla needs a build with debug assertions: cargo simulate --seeds 1 --tla FILE";
             return Err(Self::command().error(ErrorKind::ArgumentConflict, advice));
         }
         Ok(())
@@ -81,6 +71,7 @@ impl CommandLine {
             cases: Cases { from: self.from, profiles, voters: self.nodes.clone() },
             limits: Limits { seeds, time },
             jobs,
+            keeps_going: self.keep_going,
         }
     }
 }
@@ -122,7 +113,6 @@ mod tests {
             ("--jobs 0", "zero"),
             ("--plan x.json --seeds 4", "cannot be used with"),
             ("--trace --seeds 2", "--seeds 1"),
-            ("--tla x.ndjson", "--seeds 1"),
         ] {
             let error = parse(flags).and_then(|options| options.check()).unwrap_err();
             assert_eq!(error.exit_code(), 2);

@@ -93,7 +93,6 @@ fn verdict(violation: Option<&Violation>, known: Option<Known>) -> String {
 
 fn store_traces(report: &Report, plan: &Plan, folder: &Path) -> io::Result<()> {
     fs::write(folder.join(finding::PAGE), trace::html(plan, report))?;
-    fs::write(folder.join("trace.script"), trace::script(&report.trace))?;
     let mut file = BufWriter::new(fs::File::create(folder.join("trace.txt"))?);
     write!(file, "{}", report.trace)?;
     file.flush()

@@ -13,6 +13,9 @@ use crate::cases::Case;
 /// After this number of seeds, a profile should have exercised everything that it tests.
 pub const SEEDS_ENOUGH: u64 = 30;
 
+/// After so many actions of a kind, no more than half of them may have been skipped.
+const ACTIONS_ENOUGH: u64 = 100;
+
 /// What the simulations have exercised and found.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
@@ -78,8 +81,8 @@ impl Summary {
         self.groups.values().map(|group| group.requests).sum()
     }
 
-    /// Returns a sentence for each event that a profile should have caused and has not. Profiles with few seeds are
-    /// left out.
+    /// Returns a sentence for each event that a profile should have caused and has not, and for each kind of action
+    /// that is mostly skipped. Profiles with few seeds, and kinds with few actions, are left out.
     #[must_use]
     pub fn not_exercised(&self) -> Vec<String> {
         let enough = self.groups.iter().filter(|(_, group)| group.seeds >= SEEDS_ENOUGH);
@@ -88,10 +91,16 @@ impl Summary {
             let seeds = group.seeds;
             missing.map(move |what| format!("{profile} did not exercise in {seeds} seeds: {}", what.name()))
         });
-        missing.collect()
+        missing.chain(mostly_skipped(self.counts().actions())).collect()
     }
 
-    /// Returns a table of all events, with a column for each profile.
+    fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        self.groups.values().for_each(|group| counts += &group.counts);
+        counts
+    }
+
+    /// Returns a table of all events, with a column for each profile, and a list of all kinds of actions.
     #[must_use]
     pub fn table(&self) -> String {
         let mut lines = vec![self.row("", |profile, _| profile.to_string())];
@@ -108,6 +117,10 @@ impl Summary {
         if !never.is_empty() {
             lines.push(format!("never: {}", never.join(", ")));
         }
+        for (kind, skipped, times) in self.counts().actions() {
+            let reason = skipped.map_or(String::new(), |reason| format!(", skipped because {reason}"));
+            lines.push(format!("{times:>8}  {kind}{reason}"));
+        }
         lines.join("\n")
     }
 
@@ -116,8 +129,19 @@ impl Summary {
             let width = profile.name().len().max(10) + 1;
             format!("{:>width$}", cell(*profile, group))
         });
-        format!("{name:<32}{}", cells.collect::<String>())
+        format!("{name:<72}{}", cells.collect::<String>())
     }
+}
+
+/// Returns a sentence for each kind of action that is mostly skipped.
+fn mostly_skipped<'a>(actions: impl Iterator<Item = (&'a str, Option<&'static str>, u64)>) -> Vec<String> {
+    let mut kinds = BTreeMap::<_, (u64, u64)>::new();
+    for (kind, reason, times) in actions {
+        let (all, skipped) = kinds.entry(kind).or_default();
+        (*all, *skipped) = (*all + times, *skipped + reason.map_or(0, |_| times));
+    }
+    let kinds = kinds.into_iter().filter(|(_, (all, skipped))| *all >= ACTIONS_ENOUGH && 2 * skipped > *all);
+    kinds.map(|(kind, (all, skipped))| format!("{kind} was skipped {skipped} of {all} times")).collect()
 }
 
 impl fmt::Display for Summary {
@@ -150,14 +174,24 @@ mod tests {
     fn a_profile_that_exercises_nothing_is_told_once_enough_seeds_ran() {
         let mut summary = Summary::new();
         for seeds in 1..SEEDS_ENOUGH {
-            summary.add(case(Profile::Clocks), &report(None));
+            summary.add(case(Profile::Bugs), &report(None));
             assert_eq!(summary.not_exercised(), Vec::<String>::new(), "{seeds} seeds are too few to say");
         }
-        summary.add(case(Profile::Clocks), &report(None));
+        summary.add(case(Profile::Bugs), &report(None));
         let told = summary.not_exercised();
-        assert_eq!(told.len(), Profile::Clocks.expected().len());
-        let line = "clocks did not exercise in 30 seeds: faults: clock rates";
+        assert_eq!(told.len(), Profile::Bugs.expected().len());
+        let line = "bugs did not exercise in 30 seeds: failed commands skipped";
         assert!(told.iter().any(|told| told == line), "{told:?}");
+    }
+
+    #[test]
+    fn a_kind_of_action_that_is_mostly_skipped_is_told() {
+        let actions =
+            [("Rare", Some("no"), 99), ("Half", None, 50), ("Half", Some("no"), 50), ("Most", None, 49)];
+        let told = mostly_skipped(
+            actions.into_iter().chain([("Most", Some("no"), 30), ("Most", Some("never"), 21)]),
+        );
+        assert_eq!(told, ["Most was skipped 51 of 100 times"]);
     }
 
     #[test]
@@ -169,7 +203,7 @@ mod tests {
         };
         let mut summary = Summary::new();
         let news = [Some("healing"), None, Some("healing"), Some("no panic")].map(|guarantee| {
-            summary.add(case(Profile::Baseline), &guarantee.map_or_else(|| report(None), broken))
+            summary.add(case(Profile::Mixed), &guarantee.map_or_else(|| report(None), broken))
         });
         assert_eq!(news, [true, false, false, true]);
         assert_eq!(summary.to_string(), "seeds=4 simulated=0.4h faults=0 ops=12 violations=3");

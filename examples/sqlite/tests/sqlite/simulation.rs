@@ -7,7 +7,7 @@ use quorate::{
     typed::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::{
-    Count, Random, Simulation,
+    Random, Simulation,
     typed::{Done, Step, TypedWorkload, on_disk},
 };
 use serde::{Deserialize, Serialize};
@@ -152,5 +152,5 @@ fn transfers_survive_faults_and_a_rolling_update() {
         || on_disk(Transfers::default()).updated_from_on_disk(first()),
     );
     println!("{checked}");
-    assert!(checked.counts.of(Count::Upgrades) > 0, "{checked}");
+    assert!(checked.counts.executed("Fault Install") > 0, "{checked}");
 }

@@ -11,7 +11,7 @@
 //! Then the fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
 //! heartbeats.
 //!
-//! `QUORATE_SEEDS` says how many seeds to try; `QUORATE_SEED` tries one, which is how a failure is replayed.
+//! `QUORATE_SEEDS` says how many seeds to try; `QUORATE_SEED` is the first. Alone, it replays one.
 //! `QUORATE_PROFILE` makes all of them of one kind (`profile.rs`). With `QUORATE_TRACE` set, every step is printed.
 
 #![expect(
@@ -41,7 +41,7 @@ mod world;
 use std::{panic::resume_unwind, thread};
 
 use counts::Counts;
-use harness::replay::{self, number_from_environment};
+use harness::replay;
 use world::World;
 
 const STEPS: u32 = 12_000;
@@ -86,17 +86,12 @@ fn play_batch(seeds: &[u64]) -> Counts {
 
 #[test]
 fn random_schedules_break_no_promise_and_end_in_agreement() {
-    let (first, count) = match number_from_environment("QUORATE_SEED") {
-        Some(seed) => (seed, 1),
-        None => (1, number_from_environment("QUORATE_SEEDS").unwrap_or(SEEDS)),
-    };
-    println!("seeds {first}..={}", first + count - 1);
-    let seeds: Vec<_> = (first..first + count).collect();
+    let seeds: Vec<_> = replay::seeds(SEEDS).collect();
     let mut counts = Counts::default();
     seeds.chunks(BATCH).for_each(|batch| counts.add(&play_batch(batch)));
     println!("{counts}");
     // A few seeds, or those of one kind, need not meet everything.
-    if count >= SEEDS && profile::pinned().is_none() {
+    if seeds.len() as u64 >= SEEDS && profile::pinned().is_none() {
         assert_eq!(counts.missing(), [""; 0], "this never happened: nothing is known of it");
     }
 }

@@ -1,230 +1,258 @@
-//! Watches everything that happens in a cluster, and reports when a guarantee of Raft is violated.
+//! Checks the invariants of Raft (§5, Figure 3) after every call to the core of every node.
 //!
-//! The checker knows what no node can know: what each disk certainly contains, which entries were ever created, and
-//! what is committed. After each step it compares this with the node's state, and with everything that the node writes,
-//! applies and sends. The guarantees are listed in `guarantees`.
-//!
-//! | file | |
-//! |---|---|
-//! | `guarantees` | the guarantees and their names |
-//! | `log`, `entries` | the ids of a log; every entry that was ever created |
-//! | `node` | the last known state of a node |
-//! | `disks`, `recovery` | what each disk certainly contains; what a process finds there |
-//! | `elections`, `commits`, `memberships` | votes and leaders; committed entries; the members of the cluster |
-//! | `turn` | the state of a node after each turn, and the order of the checks |
-//! | `writes`, `state_machines` | requested writes; entries for the state machine, and answers |
-//! | `messages` | the messages between nodes |
-//! | `guards` | leadership guards, and a resource that only the leader may write to |
-//! | `limits` | the limits of memory and messages |
-//! | `memory` | what nodes have forgotten because their disks were restored from a backup |
-//! | `progress` | there is a leader, and followers catch up, in time |
+//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::RawNode), so it does not depend on how the node is
+//! driven. It keeps no copy of any log. Each term continues the log after one entry of an earlier term, so all logs are
+//! paths in one tree, and the last entry of a log identifies the others.
 
-mod commits;
-mod elections;
-mod guards;
-mod invariants;
-mod limits;
-mod liveness;
-mod lost_writes;
-mod main_loop;
-mod memberships;
-mod messages;
-pub(crate) mod model;
-mod recovery;
-mod state_machines;
+#![expect(clippy::wildcard_enum_match_arm, reason = "most messages promise nothing")]
+
+mod observer;
 #[cfg(test)]
 mod tests;
-mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
 
-use commits::Commits;
-use elections::Elections;
-use guards::Guards;
-pub(crate) use guards::StartedGuard;
-use invariants::{NOTHING_LOST, RECOVERY, SNAPSHOTS, SPECIFICATION};
-use limits::Limits;
-use liveness::Progress;
-use lost_writes::Forgotten;
-use memberships::Memberships;
-use model::entries::Entries;
-use model::node::Observed;
-use recovery::{Found, RecoveredState};
+use quorate::{Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, NodeId, Term};
 
-pub(super) use invariants::{FORGOTTEN, ONE_GUARD, REMOVED_FOR_GOOD};
-pub(super) use liveness::Reachability;
-pub(super) use main_loop::Turn;
+pub(crate) use self::observer::{Checker, Observer};
+use crate::violation::{BrokenGuarantee, ensure};
 
-use super::{
-    plan::Plan,
-    specification::{Deviation, SpecificationTracer},
-    tla::{Journal, Recorder},
-    violation::{BrokenGuarantee, ensure},
-};
-use quorate::{
-    Config, EntryId, FencingToken, LogIndex, Membership, NodeId,
-    internals::{Driver, MainLoop, Writer},
-    storage::DiskStorage,
-};
+/// §5.2: at most one leader is elected in a term, and a quorum has voted for it.
+const ELECTION_SAFETY: &str = "election safety";
+/// §5.2: a node votes for at most one candidate in a term, even if it is restarted.
+const ONE_VOTE: &str = "one vote per term";
+/// Figure 2: votes and acknowledged entries are durable before the message is sent.
+const DURABLE_BEFORE_SENT: &str = "durability before sending";
+/// §5.3: entries with the same index and term are equal, and so are all entries before them.
+const LOG_MATCHING: &str = "log matching";
+/// §5.4: an entry that is committed in a term is in the logs of the leaders of all later terms.
+const LEADER_COMPLETENESS: &str = "leader completeness";
+/// §5.4.2: only a leader commits, and only an entry of its own term that is durable on a quorum.
+const COMMITMENT: &str = "commitment";
+/// §5.4.3: each node applies the committed entries, in order, once.
+const STATE_MACHINE_SAFETY: &str = "state machine safety";
+/// Figure 2 and §5.3: terms and commit indexes only increase, and a leader only appends to its log.
+const MONOTONIC: &str = "monotonicity of terms and indexes";
+/// A node starts with everything that its disk had reported as durable.
+const RECOVERY: &str = "recovery of durable data";
+/// §6: all nodes go through the same configurations.
+const CONFIGURATIONS: &str = "configuration safety";
 
-/// Everything that the checker knows.
-pub(super) struct Checker {
-    nodes: BTreeMap<NodeId, Observed>,
-    entries: Entries,
-    elections: Elections,
-    commits: Commits,
-    memberships: Memberships,
-    limits: Limits,
-    guards: Guards,
-    /// What restored disks do not contain any more.
-    forgotten: BTreeMap<NodeId, Forgotten>,
-    /// The nodes that have deviated from the specification.
-    deviations: BTreeMap<NodeId, Deviation>,
-    progress: Progress,
+type Checked = Result<(), BrokenGuarantee>;
+
+/// The state of a node after a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct View {
+    id: NodeId,
+    hard_state: HardState,
+    is_leader: bool,
+    last: EntryId,
 }
 
-impl Checker {
-    /// Creates the checker of a new group with these initial members.
-    pub(super) fn new(plan: &Plan, initial_members: Membership) -> Self {
-        Self {
-            nodes: BTreeMap::new(),
-            entries: Entries::default(),
-            elections: Elections::default(),
-            commits: Commits::default(),
-            memberships: Memberships::of(initial_members),
-            limits: Limits::of(plan.nodes.config(NodeId(1), plan.seed)),
-            guards: Guards::of(plan),
-            forgotten: BTreeMap::new(),
-            deviations: BTreeMap::new(),
-            progress: Progress::of(plan),
+/// What is known about the disk of a node.
+struct Disk {
+    durable: View,
+    /// The writes that were not reported as durable yet, each with the number of its `Ready`.
+    pending: VecDeque<(u64, View)>,
+}
+
+/// What has happened in one group.
+#[derive(Default)]
+struct Group {
+    leaders: BTreeMap<Term, NodeId>,
+    votes: BTreeMap<(Term, NodeId), NodeId>,
+    /// The entry after which the leader of each term has continued. Terms from before a restore are missing.
+    parents: BTreeMap<Term, EntryId>,
+    checksums: BTreeMap<EntryId, u32>,
+    /// The last entry of each term that each node has had on its disk.
+    stored: BTreeMap<(NodeId, Term), LogIndex>,
+    /// The last entry that was committed in each term.
+    commits: BTreeMap<Term, EntryId>,
+    commit: LogIndex,
+    memberships: BTreeMap<EntryId, Membership>,
+    /// By machine and node.
+    disks: BTreeMap<(usize, NodeId), Disk>,
+}
+
+impl Group {
+    /// Returns the entry at `index` in the log that ends with `last`, if that is known.
+    fn id_at(&self, mut last: EntryId, index: LogIndex) -> Option<EntryId> {
+        while index < last.index {
+            let parent = *self.parents.get(&last.term)?;
+            last = if index > parent.index { EntryId { index, ..last } } else { parent };
         }
+        Some(last).filter(|last| last.index == index)
     }
 
-    fn node(&mut self, id: NodeId) -> &mut Observed {
-        self.nodes.entry(id).or_default()
+    /// Returns false if the log that ends with `last` certainly lacks `id`.
+    fn may_hold(&self, last: EntryId, id: EntryId) -> bool {
+        id.index <= last.index && self.id_at(last, id.index).is_none_or(|found| found == id)
     }
 
-    /// Records that a process was started, and checks what it has read from its disk.
-    pub(super) fn on_started(
-        &mut self,
-        id: NodeId,
-        driver: &Driver,
-        writer: &Writer<DiskStorage>,
-        is_durable: bool,
-    ) -> Result<(), BrokenGuarantee> {
-        let found =
-            Found::on(writer.storage()).map_err(|error| BrokenGuarantee::new(RECOVERY, error.to_string()))?;
-        let status = driver.raw().status();
-        let lacks_membership = found.membership.is_none() && status.membership == Membership::default();
-        let taken = RecoveredState {
-            hard_state: status.hard_state,
-            applied: status.applied,
-            is_durable,
-            lacks_membership,
-        };
-        self.recover_state(id, &found, &taken)
-    }
-
-    /// Runs the specification beside a node that has just been started, from now on. If there is a journal, also
-    /// records the steps of the node there.
-    pub(super) fn specify(
-        &mut self,
-        id: NodeId,
-        main_loop: &mut MainLoop,
-        config: &Config,
-        journal: Option<&Journal>,
-    ) {
-        let log = &self.node(id).log;
-        let (base, last) = (log.base(), log.last());
-        let terms = (base.index.0 + 1..=last.index.0).filter_map(|index| log.id_at(LogIndex(index)));
-        let terms = terms.map(|id| id.term).collect();
-        let (specified, deviation) = SpecificationTracer::new(main_loop.driver().raw(), config, base, terms);
-        main_loop.add_tracer(Box::new(specified));
-        self.deviations.insert(id, deviation);
-        if let Some(journal) = journal {
-            let recorder = Recorder::new(journal.clone(), main_loop.driver().raw(), last);
-            main_loop.add_tracer(Box::new(recorder));
-        }
-    }
-
-    /// Checks whether a node has done what the specification says. If not, the error describes the first difference.
-    pub(super) fn check_specification(&self, id: NodeId) -> Result<(), BrokenGuarantee> {
-        let difference = self.deviations.get(&id).and_then(|deviation| deviation.lock().clone());
-        difference.map_or(Ok(()), |difference| Err(BrokenGuarantee::new(SPECIFICATION, difference)))
-    }
-
-    /// Records that a disk begins to write everything that the driver has requested.
-    pub(super) fn on_begun(&mut self, id: NodeId) {
-        self.node(id).disk.begin();
-    }
-
-    /// Records that `readys` of the begun `Ready`s were written, and whether the requested snapshot came into force.
-    /// Returns up to where the log is durable, if that has changed.
-    pub(super) fn on_written(&mut self, id: NodeId, readys: u64, is_compacted: bool) -> Option<LogIndex> {
-        self.node(id).disk.finish(readys, is_compacted)
-    }
-
-    /// Records that a process has ended. Returns the token of the guard that it held.
-    pub(super) fn on_stopped(&mut self, id: NodeId) -> Option<FencingToken> {
-        let node = self.node(id);
-        node.disk.stop();
-        (node.role, node.leader, node.applied_at_stop) = (None, None, node.applied.take());
-        self.forget_what_is_not_durable(id);
-        self.forget_guard_of(id)
-    }
-
-    /// Returns whether a node's disk contains any entry.
-    pub(super) fn has_written(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.disk.durable().log.last() > EntryId::ZERO)
-    }
-
-    /// Records that a node's disk was lost, with everything that the node had promised.
-    pub(super) fn on_disk_lost(&mut self, id: NodeId) {
-        let node = self.node(id);
-        let lost = node.lost.take().or_else(|| Some(node.disk.durable().log.clone()));
-        *node = Observed { may_be_damaged: true, lost, ..Observed::default() };
-        self.elections.forget_votes_of(id);
-        self.forgotten.remove(&id);
-    }
-
-    /// Records that a node's log was damaged on its disk.
-    pub(super) fn on_damaged(&mut self, id: NodeId) {
-        self.node(id).may_be_damaged = true;
-    }
-
-    /// Returns whether a node may refuse to open its log.
-    pub(super) fn may_be_damaged(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.may_be_damaged)
-    }
-
-    /// Checks a snapshot that is taken, sent or installed: it contains only committed entries, and its membership is
-    /// the one at its last entry.
-    fn check_snapshot(
-        &self,
-        id: NodeId,
-        last: EntryId,
-        membership: &Membership,
-    ) -> Result<(), BrokenGuarantee> {
-        self.commits.check(last)?;
-        let expected = self.memberships.at(last.index);
-        let lacks_membership = self.nodes.get(&id).is_some_and(|node| node.lacks_membership);
-        ensure(membership == expected || lacks_membership, SNAPSHOTS, || {
-            format!("snapshot {last} contains {membership}, but the log up to there gives {expected}")
+    fn check_committed(&self, id: EntryId) -> Checked {
+        let latest = self.commits.values().next_back();
+        let is_committed = id.index <= self.commit && latest.is_none_or(|latest| self.may_hold(*latest, id));
+        ensure(is_committed, STATE_MACHINE_SAFETY, || {
+            format!("{id} is treated as committed, but the committed log ends with {latest:?}")
         })
     }
 
-    /// Checks these members at the end of the simulation.
-    pub(super) fn check_end(&self, members: &BTreeSet<NodeId>) -> Result<(), BrokenGuarantee> {
-        let last = self.commits.last();
-        for (id, node) in self.nodes.iter().filter(|(id, _)| members.contains(id)) {
-            ensure(node.applied == Some(last.index), NOTHING_LOST, || {
-                format!("{id} has applied its log only up to {:?}, but {last} is committed", node.applied)
-            })?;
-            let durable = node.disk.durable();
-            ensure(durable.log.may_hold(last), NOTHING_LOST, || {
-                format!("the disk of {id} does not contain the committed entry {last}: {durable}")
-            })?;
+    /// Checks a node that starts on a machine.
+    fn on_start(&mut self, host: usize, node: View) -> Checked {
+        if self.leaders.is_empty() {
+            // A restored cluster begins with committed entries.
+            self.commit = self.commit.max(node.hard_state.commit);
         }
+        self.on_stored(node);
+        let disk = Disk { durable: node, pending: VecDeque::new() };
+        let Some(Disk { durable, pending }) = self.disks.insert((host, node.id), disk) else { return Ok(()) };
+        let (before, now) = (durable.hard_state, node.hard_state);
+        let has_vote = now.term > before.term
+            || (now.term == before.term && before.vote.is_none_or(|vote| now.vote == Some(vote)));
+        // A write that was in progress may have replaced entries.
+        let mut ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
+        ensure(has_vote && ends.any(|last| self.may_hold(node.last, last)), RECOVERY, || {
+            format!("it starts with {node:?}, but {durable:?} was durable")
+        })
+    }
+
+    fn on_stored(&mut self, node: View) {
+        let stored = self.stored.entry((node.id, node.last.term)).or_default();
+        *stored = node.last.index.max(*stored);
+    }
+
+    /// Records that the `Ready` with this number has the changes up to `node`.
+    fn on_write(&mut self, host: usize, number: u64, node: View) {
+        self.disks.entry((host, node.id)).and_modify(|disk| disk.pending.push_back((number, node)));
+    }
+
+    /// Records that the `Ready`s up to this number are durable.
+    fn on_written(&mut self, host: usize, id: NodeId, number: u64) {
+        while let Some(disk) = self.disks.get_mut(&(host, id))
+            && let Some(&(_, node)) = disk.pending.front().filter(|(write, _)| *write <= number)
+        {
+            disk.pending.pop_front();
+            disk.durable = node;
+            self.on_stored(node);
+        }
+    }
+
+    /// Checks how a call has changed a node, whose configuration is `members` now.
+    fn on_change(&mut self, before: View, node: View, members: &Membership) -> Checked {
+        let (was, is) = (before.hard_state, node.hard_state);
+        let goes_on_leading = before.is_leader && node.is_leader && was.term == is.term;
+        let has_appended = node.last.term == is.term && node.last.index >= before.last.index;
+        ensure(
+            is.term >= was.term && is.commit >= was.commit && (has_appended || !goes_on_leading),
+            MONOTONIC,
+            || format!("{before:?} has become {node:?}"),
+        )?;
+        if node.is_leader && !goes_on_leading {
+            self.on_elected(before.last, node, members)?;
+        }
+        if is.commit > self.commit {
+            return self.on_commit(before.is_leader || node.is_leader, node, members);
+        }
+        let committed = self.id_at(node.last, is.commit).filter(|_| is.commit > was.commit);
+        committed.map_or(Ok(()), |id| self.check_committed(id))
+    }
+
+    fn on_elected(&mut self, parent: EntryId, node: View, members: &Membership) -> Checked {
+        let (id, term) = (node.id, node.hard_state.term);
+        let earlier = self.leaders.insert(term, id);
+        ensure(earlier.is_none(), ELECTION_SAFETY, || {
+            format!("{earlier:?} was elected in term {term} before")
+        })?;
+        self.parents.insert(term, parent);
+        self.on_vote(id, term, id)?;
+        let has_voted = |voter| self.votes.get(&(term, voter)) == Some(&id);
+        ensure(members.voters.is_quorum(has_voted), ELECTION_SAFETY, || {
+            format!("it leads term {term} without the votes of a quorum of {members}")
+        })?;
+        let committed = self.commits.range(..term).next_back().map_or(EntryId::ZERO, |(_, id)| *id);
+        ensure(self.may_hold(parent, committed), LEADER_COMPLETENESS, || {
+            format!(
+                "it leads term {term}, but its log ends with {parent} and lacks the committed {committed}"
+            )
+        })
+    }
+
+    fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Checked {
+        let first = *self.votes.entry((term, voter)).or_insert(candidate);
+        ensure(first == candidate, ONE_VOTE, || {
+            format!("it votes for {first} and {candidate} in term {term}")
+        })
+    }
+
+    /// Checks a commit index that no node has had before.
+    fn on_commit(&mut self, leads: bool, node: View, members: &Membership) -> Checked {
+        let id = EntryId { term: node.hard_state.term, index: node.hard_state.commit };
+        ensure(leads && self.id_at(node.last, id.index) == Some(id), COMMITMENT, || {
+            format!("{node:?} commits an entry that it has not created as the leader")
+        })?;
+        let has_stored = |voter| self.stored.get(&(voter, id.term)).is_some_and(|last| *last >= id.index);
+        ensure(members.voters.is_quorum(has_stored), COMMITMENT, || {
+            format!("it commits {id}, which is not durable on a quorum of {members}")
+        })?;
+        let latest = self.commits.values().next_back().copied().unwrap_or(EntryId::ZERO);
+        ensure(self.may_hold(id, latest), STATE_MACHINE_SAFETY, || {
+            format!("{id} does not follow the committed {latest}")
+        })?;
+        self.commits.insert(id.term, id);
+        self.commit = id.index;
         Ok(())
+    }
+
+    /// Checks an entry that is written or applied, in a log that ends with `last`.
+    fn on_entry(&mut self, last: EntryId, entry: &Entry) -> Checked {
+        let checksum = crc32fast::hash(entry.data());
+        let is_equal = *self.checksums.entry(entry.id).or_insert(checksum) == checksum;
+        ensure(is_equal, LOG_MATCHING, || format!("{} has other contents than in another log", entry.id))?;
+        ensure(self.may_hold(last, entry.id), LOG_MATCHING, || {
+            format!("no leader has {} before {last}", entry.id)
+        })
+    }
+
+    /// Checks that a log which ended with `before`, and was written from `first` to `last`, has kept only what the
+    /// leader of `last` has too.
+    fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
+        let kept = self.id_at(before, LogIndex(first.0 - 1));
+        ensure(kept.is_none_or(|kept| self.may_hold(last, kept)), LOG_MATCHING, || {
+            format!("it keeps {kept:?}, which no leader has before {last}")
+        })
+    }
+
+    fn on_membership(&mut self, id: EntryId, members: &Membership) -> Checked {
+        let first = self.memberships.entry(id).or_insert_with(|| members.clone());
+        ensure(first == members, CONFIGURATIONS, || {
+            format!("after {id}, it has {members}, and another {first}")
+        })
+    }
+
+    /// Checks that what a message promises is true.
+    fn on_sent(&mut self, host: usize, envelope: &Envelope) -> Checked {
+        let &Envelope { from, to, term, ref message } = envelope;
+        let vote = match message {
+            Message::VoteRequest { .. } => Some(from),
+            Message::VoteResponse { granted: true, .. } => Some(to),
+            Message::AppendAccepted { .. } => None,
+            _ if message.shows_leader() => {
+                let leads = self.leaders.get(&term) == Some(&from);
+                return ensure(leads, ELECTION_SAFETY, || {
+                    format!("it was not elected, but sends {envelope}")
+                });
+            }
+            _ => return Ok(()),
+        };
+        vote.map_or(Ok(()), |candidate| self.on_vote(from, term, candidate))?;
+        let Some(Disk { durable, .. }) = self.disks.get(&(host, from)) else { return Ok(()) };
+        let has_promise = match message {
+            Message::AppendAccepted { matched } => durable.last.index >= *matched,
+            _ => durable.hard_state.vote == vote,
+        };
+        let stored = durable.hard_state.term;
+        ensure(stored > term || (stored == term && has_promise), DURABLE_BEFORE_SENT, || {
+            format!("it sends {envelope}, but only {durable:?} is durable")
+        })
     }
 }

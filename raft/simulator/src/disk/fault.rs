@@ -87,10 +87,6 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All faults.
-    pub const ALL: [Self; 6] =
-        [Self::Crash, Self::Broken, Self::NoSpace, Self::NoDescriptors, Self::Interrupted, Self::Short];
-
     /// Returns the error that the operation returns.
     pub(super) fn error(self) -> io::Error {
         match self {

@@ -5,7 +5,6 @@ use std::{
     ffi::OsString,
     io,
     path::{Component, Path, PathBuf},
-    time::Duration,
 };
 
 use rand::{Rng, SeedableRng};
@@ -37,7 +36,6 @@ pub(super) struct Machine {
     pub(super) is_down: bool,
     pub(super) capacity_bytes: Option<u64>,
     pub(super) rules: Vec<Rule>,
-    pub(super) slowness: BTreeMap<Operation, Duration>,
     pub(super) statistics: Statistics,
 }
 
@@ -85,7 +83,6 @@ impl Machine {
             is_down: false,
             capacity_bytes: None,
             rules: Vec::new(),
-            slowness: BTreeMap::new(),
             statistics: Statistics::default(),
         }
     }
@@ -103,7 +100,6 @@ impl Machine {
         if self.is_down {
             return Err(Fault::Crash.error());
         }
-        self.statistics.waited += self.slowness.get(&operation).copied().unwrap_or_default();
         let number = self.statistics.operations();
         let random = &mut self.random;
         let mut happens = |rule: &&Rule| match rule.when {
@@ -123,7 +119,6 @@ impl Machine {
     /// Cuts the power. Returns the error for the current operation.
     pub(super) fn stop(&mut self) -> io::Error {
         self.is_down = true;
-        self.statistics.crashes += 1;
         Fault::Crash.error()
     }
 
@@ -214,7 +209,6 @@ impl Machine {
 
     /// Cuts the power if it is still on, and switches it on again.
     pub(super) fn restart(&mut self, unsynced: Unsynced) {
-        self.statistics.crashes += u64::from(!self.is_down);
         self.is_down = false;
         let random = &mut self.random;
         let undone = self.directories.values_mut().map(|names| names.crash(unsynced, random)).sum::<u64>();

@@ -84,7 +84,6 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -194,12 +193,6 @@ impl SimulatedFileSystem {
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.machine.lock().used_bytes()
-    }
-
-    /// Sets how long operations of this kind take. The calls do not really wait: the time is added to
-    /// [`Statistics::waited`].
-    pub fn slow_down(&self, operation: Operation, duration: Duration) {
-        self.machine.lock().slowness.insert(operation, duration);
     }
 
     /// Cuts the power. Every operation fails until the machine is [restarted](Self::restart).

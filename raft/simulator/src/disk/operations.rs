@@ -206,7 +206,6 @@ impl File for OpenFile {
             return Err(Fault::Broken.error());
         }
         let read = content.cached().read(&mut buffer[..count], offset);
-        machine.statistics.bytes_read += read as u64;
         Ok(read)
     }
 
@@ -226,7 +225,6 @@ impl File for OpenFile {
         }
         let free_pages = machine.free_pages();
         let written = machine.content(self.file)?.write(&bytes[..count], offset, free_pages);
-        machine.statistics.bytes_written += written as u64;
         match fault {
             Some(Fault::Crash) => Err(machine.stop()),
             Some(Fault::Broken) => Err(Fault::Broken.error()),

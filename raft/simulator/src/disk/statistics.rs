@@ -1,6 +1,6 @@
 //! Statistics about operations and faults.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::collections::BTreeMap;
 
 use super::{Fault, Operation};
 
@@ -12,21 +12,12 @@ use super::{Fault, Operation};
 pub struct Statistics {
     operations: BTreeMap<Operation, u64>,
     faults: BTreeMap<Fault, u64>,
-    /// Bytes read.
-    pub bytes_read: u64,
-    /// Bytes written.
-    pub bytes_written: u64,
-    /// How often the power has failed.
-    pub crashes: u64,
     /// Pages whose latest version was lost in a crash or a failed sync.
     pub pages_lost: u64,
     /// How many of these pages were torn: some of their sectors are newer than others.
     pub pages_torn: u64,
     /// Creations, renames and removals that a crash has undone.
     pub names_undone: u64,
-    /// How long the operations would have taken on a device as slow as
-    /// [`slow_down`](super::SimulatedFileSystem::slow_down) has set.
-    pub waited: Duration,
 }
 
 impl Statistics {
@@ -55,21 +46,5 @@ impl Statistics {
 
     pub(super) fn on_fault(&mut self, fault: Fault) {
         *self.faults.entry(fault).or_default() += 1;
-    }
-}
-
-impl fmt::Display for Statistics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let operations = self.operations.iter().map(|(operation, count)| format!("{operation:?} {count}"));
-        let faults = self.faults.iter().map(|(fault, count)| format!("{fault:?} {count}"));
-        let list = |items: Vec<String>| items.join(", ");
-        writeln!(f, "operations: {}", list(operations.collect()))?;
-        writeln!(f, "bytes: {} read, {} written", self.bytes_read, self.bytes_written)?;
-        writeln!(f, "faults: {}", list(faults.collect()))?;
-        write!(
-            f,
-            "crashes: {}; pages lost: {}, torn: {}; names undone: {}",
-            self.crashes, self.pages_lost, self.pages_torn, self.names_undone
-        )
     }
 }

@@ -277,15 +277,6 @@ fn cut_file_grows_again_with_zeros() {
 }
 
 #[test]
-fn slow_operations_are_counted() {
-    let disk = disk(1);
-    disk.slow_down(Operation::SyncData, Duration::from_millis(5));
-    let file = durable(&disk, b"x");
-    file.sync_data().unwrap();
-    assert_eq!(disk.statistics().waited, Duration::from_millis(10));
-}
-
-#[test]
 fn crash_while_a_file_is_opened_or_locked_leaves_nobody_waiting() {
     let disk = disk(1);
     let next = || disk.statistics().operations() + 1;

@@ -3,6 +3,7 @@
 use std::{any::Any, io, sync::Arc, time::Duration};
 
 use quorate::{
+    GroupId, RawNode,
     internals::env::{Env, Local, Network},
     storage::FileSystem,
 };
@@ -135,6 +136,13 @@ impl Env for Calls {
             let process = kernel.current_process();
             find_or_add(&mut kernel.processes[process].locals, key, &create)
         })
+    }
+
+    fn observe(&self, group: u32, node: &mut RawNode) {
+        let observer = kernel::with(|kernel| kernel.processes[kernel.current_process()].observer.clone());
+        if let Some(observer) = observer {
+            observer(GroupId(group), node);
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! The handles with which a test creates machines, processes and threads, and injects faults. None of their methods
 //! blocks, except those that join a thread. They can only be used inside their simulation.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use quorate::{GroupId, RawNode};
 
 use super::{
     Link,
@@ -257,6 +258,11 @@ impl Process {
     /// Lets the threads of this process panic without failing the run.
     pub fn allow_panics(&self) {
         kernel::with(|kernel| kernel.processes[self.0].allows_panics = true);
+    }
+
+    /// Has `observer` called for each node that the process starts.
+    pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
+        kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));
     }
 
     /// Returns the machine on which the process runs.

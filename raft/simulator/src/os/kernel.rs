@@ -14,6 +14,8 @@ use quorate::internals::env::Descriptor;
 
 use super::{
     Config, Failure,
+    clock::Clock,
+    event_queue::EventQueue,
     exit::Exit,
     files::FileLock,
     tcp::Tcp,
@@ -22,7 +24,6 @@ use super::{
 use crate::{
     Random,
     disk::{SimulatedFileSystem, Unsynced},
-    world::{Clock, EventQueue},
 };
 
 /// Nanoseconds since the start of the simulation.
@@ -48,7 +49,6 @@ pub(super) struct Kernel {
     sequence: u64,
     pub(super) failure: Option<Failure>,
     pub(super) digest: u64,
-    pub(super) switches: u64,
     pub(super) leaked_threads: Vec<String>,
     pub(super) trace: Vec<String>,
 }
@@ -84,7 +84,11 @@ pub(super) struct ProcessState {
     pub(super) locals: Vec<(usize, Arc<dyn Any + Send + Sync>)>,
     pub(super) file_locks: Vec<Weak<FileLock>>,
     pub(super) exit: Exit,
+    pub(super) observer: Option<Observer>,
 }
+
+/// Is called for each node that a process starts.
+pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::RawNode)>;
 
 /// Creates the state for a simulation on this real thread, with the first thread running.
 pub(super) fn boot(config: Config) {
@@ -136,7 +140,6 @@ impl Kernel {
             sequence: 0,
             failure: None,
             digest: 0,
-            switches: 0,
             leaked_threads: Vec::new(),
             trace: Vec::new(),
         }

@@ -28,6 +28,8 @@
 //!   [`run`]. Each call acts for the process of the calling thread.
 
 mod calls;
+mod clock;
+mod event_queue;
 mod exit;
 mod failure;
 mod files;
@@ -42,7 +44,6 @@ use std::time::Duration;
 
 pub use quorate::internals::env::{Instant, channel, file_system, fs, net, sync, thread::sleep};
 
-pub(crate) use self::tcp::Captured;
 pub use self::{
     failure::Failure,
     handles::{Machine, Os, Process, Task, spawn},
@@ -78,14 +79,10 @@ pub struct Outcome<T> {
     pub elapsed: Duration,
     /// A hash of which thread ran when, and of the sizes of all writes to the network. It is the same for equal runs.
     pub digest: u64,
-    /// How often a thread was resumed.
-    pub switches: u64,
     /// The threads whose destructors never returned after their process was killed. Their memory is not freed.
     pub leaked_threads: Vec<String>,
     /// The events of the operating system and the lines of [`Os::trace`], if [`Config::keep_trace`] is set.
     pub trace: Vec<String>,
-    /// All bytes on the network, if the trace is kept.
-    pub(crate) captured: Vec<Captured>,
 }
 
 /// Runs `main` as the first thread of a simulation, until it returns or the simulation fails. All processes are then
@@ -118,9 +115,7 @@ pub fn run<T>(config: Config, main: impl FnOnce(Os) -> T) -> Outcome<T> {
         result,
         elapsed: Duration::from_nanos(kernel.now),
         digest: kernel.digest,
-        switches: kernel.switches,
         leaked_threads: kernel.leaked_threads,
         trace: kernel.trace,
-        captured: kernel.tcp.captured,
     }
 }

@@ -55,7 +55,6 @@ pub(super) struct Tcp {
     pub(super) listeners: BTreeMap<Descriptor, Listener>,
     pub(super) pollers: BTreeMap<Descriptor, Poller>,
     pub(super) ports_used: u16,
-    pub(super) captured: Vec<Captured>,
 }
 
 pub(super) struct Listener {
@@ -106,15 +105,6 @@ pub(super) enum Segment {
     Data(Vec<u8>),
     Fin,
     Reset,
-}
-
-/// Bytes that a socket has sent, when they were written or when they have arrived.
-#[derive(Debug)]
-pub(crate) struct Captured {
-    pub(crate) at: Duration,
-    pub(crate) sender: Descriptor,
-    pub(crate) has_arrived: bool,
-    pub(crate) bytes: Vec<u8>,
 }
 
 pub(super) fn other_end(socket: Descriptor) -> Descriptor {
@@ -170,17 +160,7 @@ impl Kernel {
         self.timers.add(Duration::from_nanos(at), Timer::Deliver(sender));
     }
 
-    fn capture(&mut self, sender: Descriptor, segment: &Segment, has_arrived: bool) {
-        if let Segment::Data(bytes) = segment
-            && self.config.keep_trace
-        {
-            let (at, bytes) = (Duration::from_nanos(self.now), bytes.clone());
-            self.tcp.captured.push(Captured { at, sender, has_arrived, bytes });
-        }
-    }
-
     pub(super) fn send(&mut self, sender: Descriptor, segment: Segment) {
-        self.capture(sender, &segment, false);
         let Some(route) = self.tcp.sockets.get(&sender).map(|socket| socket.route) else { return };
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
         let duration = bytes as u64 * 1_000_000_000 / self.tcp.link(route).bytes_per_second.max(1);
@@ -213,7 +193,6 @@ impl Kernel {
             && socket.in_flight.front().is_some_and(|(at, _)| *at <= self.now)
             && let Some((_, segment)) = socket.in_flight.pop_front()
         {
-            self.capture(sender, &segment, true);
             self.receive(other_end(sender), segment);
         }
     }

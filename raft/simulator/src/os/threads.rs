@@ -11,7 +11,7 @@ use super::{
     Failure,
     kernel::{Kernel, Nanos, Timer, nanos},
 };
-use crate::world::{Clock, EventId};
+use super::{clock::Clock, event_queue::EventId};
 
 /// The position of a thread in the table. It is used again after the thread has ended.
 pub(super) type Slot = usize;
@@ -254,7 +254,6 @@ impl Kernel {
                 process.paused_threads.push(slot);
                 continue;
             }
-            self.switches += 1;
             self.add_to_digest(self.now ^ self.threads.all[slot].id.rotate_left(32));
             return Some(slot);
         }

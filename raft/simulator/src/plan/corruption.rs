@@ -1,10 +1,10 @@
-//! The damage that whole servers must repair by themselves.
+//! The damage that servers must repair by themselves.
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{PowerLoss, Target, serde_micros, servers::machine};
+use super::{PowerLoss, Target, serde_micros};
 
 /// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides which of these
 /// happens, and where.
@@ -68,19 +68,19 @@ impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Scattered { targets, places, crash, down, .. } => {
-                let targets: Vec<_> = targets.iter().copied().map(machine).collect();
+                let targets: Vec<_> = targets.iter().map(Target::to_string).collect();
                 write!(f, "damage in {places} places on {}", targets.join(", "))?;
-                crash.map_or(Ok(()), |power| write!(f, ", just {power}, back after {down:?}"))
+                crash.map_or(Ok(()), |power| write!(f, ", after a crash ({power:?}), back after {down:?}"))
             }
             Self::AllCopies { are_running, .. } => {
                 let state = if *are_running { "running" } else { "stopped" };
                 write!(f, "all copies of an entry are damaged on {state} servers")
             }
             Self::BothZones { target, .. } => {
-                write!(f, "{} loses both copies of its last records", machine(*target))
+                write!(f, "{target} loses both copies of its last records")
             }
             Self::LastWrite { target, .. } => {
-                write!(f, "only {} keeps the last write intact, and starts last", machine(*target))
+                write!(f, "only {target} keeps the last write intact, and starts last")
             }
         }
     }

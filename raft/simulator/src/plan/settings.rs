@@ -1,11 +1,10 @@
 //! The configuration of the nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{serde_apply_on, serde_micros};
-use crate::disk::SimulatedFileSystem;
 use quorate::{
     Config, ConfigOverrides, LogIndex, NodeId,
     internals::Overrides,
@@ -16,10 +15,9 @@ use quorate::{
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].
 ///
 /// Both are built field by field, so a field that is added there and is missing here does not compile. The values are
-/// drawn in `drawing/nodes.rs`, where a test checks that each setting takes several values.
+/// drawn in `drawing/settings.rs`, where a test checks that each setting takes several values.
 ///
-/// The overrides are limits that users cannot set. A plan always gives them a value, so that it can combine a short
-/// timeout with a long election timeout. Their defaults are what the library uses with its default election timeout.
+/// The overrides are limits that users cannot set. Their defaults are what the library uses with its default election timeout.
 macro_rules! settings {
     (
         Config { $($(#[$config_meta:meta])* $config:ident: $config_type:ty,)* }
@@ -54,17 +52,10 @@ macro_rules! settings {
                 $(#[$runtime_meta])*
                 pub $runtime: $runtime_type,
             )*
-            /// [`Config::priority`] of each node. It is 0 for all further nodes.
+            /// [`Config::priority`] on each machine. It is 0 on all further machines.
             pub priorities: Vec<i64>,
             /// [`DiskOptions::segment_bytes`].
             pub segment_bytes: u64,
-            /// How many of a thousand appends are preceded by one without entries, after the same entry. Our leaders do
-            /// not send such messages, but the heartbeats in the paper are like this, and other implementations send
-            /// them.
-            pub empty_appends: u32,
-            /// Nodes identify each other's logs by their [incarnation](quorate::DiskStorage::incarnation), as the TCP
-            /// transport does. If a node comes back with an empty disk, its messages are ignored.
-            pub incarnations: bool,
         }
 
         /// The default settings of the library. Only the files of the log are smaller, because the disks are in memory.
@@ -77,9 +68,7 @@ macro_rules! settings {
                     $($core: $core_default,)*
                     $($runtime: $runtime_default,)*
                     priorities: Vec::new(),
-                    empty_appends: 0,
                     segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
-                    incarnations: true,
                 }
             }
         }
@@ -99,8 +88,7 @@ macro_rules! settings {
             #[must_use]
             pub fn options(&self) -> Options {
                 let overrides = Overrides { $($runtime: self.$runtime.into(),)* ..Overrides::default() };
-                // The overrides replace all times that `request_timeout` would decide.
-                Options { request_timeout: None, overrides, $($option: self.$option,)* }
+                Options { overrides, $($option: self.$option,)* }
             }
         }
     };
@@ -127,6 +115,7 @@ settings! {
         #[serde(with = "serde_micros")]
         tick: Duration,
         max_pending_requests: usize,
+        request_timeout: Option<Duration>,
         stop_transfer_ticks: u32,
         #[serde(with = "serde_apply_on")]
         apply_on: ApplyOn,
@@ -147,9 +136,6 @@ settings! {
         max_pending_messages: usize = 4_096,
         max_messages_per_turn: usize = 1_024,
         max_requests_per_turn: usize = 1_024,
-        leader_timeout_ticks: u32 = 0,
-        unknown_after_ticks: u32 = 100,
-        read_timeout_ticks: u32 = 100,
         #[serde(with = "serde_micros")]
         stop_timeout: Duration = Duration::from_secs(10),
         snapshot_expansion_factor: u32 = 4,
@@ -159,22 +145,6 @@ settings! {
 }
 
 impl NodeSettings {
-    /// Returns whether the state machine blocks the main loop.
-    #[must_use]
-    pub fn applies_in_line(&self) -> bool {
-        self.apply_on != ApplyOn::OwnThread
-    }
-
-    /// Returns the options of a node's log on this disk. The id of the log is drawn from `seed`.
-    #[must_use]
-    pub fn disk_options(&self, disk: &SimulatedFileSystem, seed: u64) -> DiskOptions {
-        DiskOptions {
-            segment_bytes: self.segment_bytes,
-            file_system: Arc::new(disk.clone()),
-            overrides: Overrides { log_seed: Some(seed), ..Overrides::default() },
-        }
-    }
-
     /// Returns the shortest election timeout, in true time.
     #[must_use]
     pub fn election_timeout(&self) -> Duration {

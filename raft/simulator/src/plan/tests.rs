@@ -15,8 +15,8 @@ fn a_plan_survives_being_written_down() {
 
 #[test]
 fn a_plan_is_the_same_for_the_same_seed_and_another_for_another() {
-    assert_eq!(Profile::Everything.draw(7, None), Profile::Everything.draw(7, None));
-    assert_ne!(Profile::Everything.draw(7, None), Profile::Everything.draw(8, None));
+    assert_eq!(Profile::Mixed.draw(7, None), Profile::Mixed.draw(7, None));
+    assert_ne!(Profile::Mixed.draw(7, None), Profile::Mixed.draw(8, None));
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn whoever_says_how_many_vote_gets_as_many() {
 }
 
 #[test]
-fn every_action_is_in_the_storm_and_they_are_in_the_order_of_time() {
+fn every_action_is_in_the_fault_phase_and_they_are_in_the_order_of_time() {
     for profile in Profile::ALL {
         for seed in 1..=50 {
             let plan = profile.draw(seed, None);
@@ -46,5 +46,5 @@ fn profiles_are_known_by_their_names_and_others_are_told_them() {
         assert_eq!(profile.name().parse(), Ok(*profile));
     }
     let error = "sunny".parse::<Profile>().unwrap_err().to_string();
-    assert!(error.contains("baseline, mixed, network"), "{error}");
+    assert!(error.contains("mixed, bootstrap, membership"), "{error}");
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Action, NetworkConditions, Plan, Planned, Target};
+use super::{Action, Fault, NetworkConditions, Plan, Planned};
 use quorate::{ConfigError, NodeId, runtime::OptionsError, storage::DiskOptions};
 
 /// The maximum of all durations in a plan. So their sums cannot overflow a [`Duration`].
@@ -14,7 +14,8 @@ const SHORTEST: Duration = Duration::from_millis(1);
 const RATES: (i32, i32) = (-1_000_000, 10_000_000);
 /// The maximum is small because disks are in memory.
 const SEGMENT_BYTES: (u64, u64) = (DiskOptions::SEGMENT_BYTES_MIN, 64 << 20);
-const NODES_MAX: u64 = 100;
+/// With as many spare ones, each machine has a bit in a [`Fault::Partition`].
+const NODES_MAX: u64 = 32;
 /// With less, heartbeats would never arrive.
 const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
 const CLIENTS_MAX: u64 = 1000;
@@ -61,12 +62,6 @@ pub enum PlanError {
         /// When it would begin.
         at: Duration,
     },
-    /// An action refers to a node that cannot exist.
-    #[error("actions[{number}] is about node 0: nodes are counted from 1")]
-    NoNode {
-        /// Its position in the list of actions, counted from 0.
-        number: usize,
-    },
     /// The configuration of the nodes is invalid.
     #[error("nodes: {0}")]
     Config(#[from] ConfigError),
@@ -84,11 +79,9 @@ impl Plan {
     /// Returns a [`PlanError`] that describes what is wrong, and how to correct it.
     pub fn validate(&self) -> Result<(), PlanError> {
         within("voters", self.voters, (1, NODES_MAX))?;
-        within("learners", self.learners, (0, NODES_MAX))?;
         within("spares", self.spares, (0, NODES_MAX))?;
         within("clients.count", self.clients.count as u64, (0, CLIENTS_MAX))?;
         within("nodes.segment_bytes", self.nodes.segment_bytes, SEGMENT_BYTES)?;
-        within("nodes.empty_appends", self.nodes.empty_appends, (0, 1000))?;
         within("clients.lost", self.clients.lost, (0, 1000))?;
         self.nodes.config(NodeId(1), self.seed).validate()?;
         self.nodes.options().validate()?;
@@ -100,19 +93,10 @@ impl Plan {
         short("fault_phase", self.fault_phase)?;
         short("liveness_phase", self.liveness_phase)?;
         conditions("network", &self.network)?;
-        short("machines.applying", self.machines.applying)?;
-        short("machines.copying", self.machines.copying)?;
-        short("machines.writing", self.machines.writing)?;
-        short("machines.snapshot_bytes", self.network.transit_time(self.machines.snapshot_bytes))?;
-        for (node, rate) in self.clock_rates.iter().enumerate() {
-            within(&format!("clock_rates[{node}]"), *rate, RATES)?;
-        }
         for (number, group) in self.groups.iter().enumerate() {
-            let least = u64::from(!self.servers);
-            within(&format!("groups[{number}].voters"), group.voters.len() as u64, (least, NODES_MAX))?;
-            within(&format!("groups[{number}].clients"), group.clients as u64, (0, CLIENTS_MAX))?;
+            within(&format!("groups[{number}].voters"), group.voters.len() as u64, (0, NODES_MAX))?;
             for voter in &group.voters {
-                within(&format!("groups[{number}].voters"), voter.0, (1, NODES_MAX))?;
+                within(&format!("groups[{number}].voters"), *voter, (1, NODES_MAX))?;
             }
         }
         self.actions.iter().enumerate().try_for_each(|(number, planned)| self.check(number, planned))
@@ -126,13 +110,10 @@ impl Plan {
         let what = format!("actions[{number}]");
         within(&format!("{what}.group"), *group as u64, (0, self.groups.len() as u64))?;
         action.clone().times().into_iter().try_for_each(|time| short(&what, *time))?;
-        if named(action).contains(&NodeId(0)) {
-            return Err(PlanError::NoNode { number });
-        }
-        if let Action::DegradeNetwork { conditions: bad, .. } = action {
+        if let Action::Fault { fault: Fault::DegradeNetwork(bad), .. } = action {
             conditions(&what, bad)?;
         }
-        if let Action::ClockRate { rate, .. } = action {
+        if let Action::Fault { fault: Fault::ClockRate(rate), .. } = action {
             within(&what, *rate, RATES)?;
         }
         Ok(())
@@ -164,74 +145,24 @@ fn short(what: &str, time: Duration) -> Result<(), PlanError> {
 }
 
 fn conditions(what: &str, conditions: &NetworkConditions) -> Result<(), PlanError> {
-    let NetworkConditions { delay_min, delay_max, lost, doubled, overtaken, corrupted, bandwidth } =
-        conditions;
+    let NetworkConditions { delay_min, delay_max, lost, doubled, overtaken, bandwidth } = conditions;
     within(&format!("{what}.bandwidth"), bandwidth.unwrap_or(BANDWIDTH.1), BANDWIDTH)?;
     short(&format!("{what}.delay_min"), *delay_min)?;
     short(&format!("{what}.delay_max"), *delay_max)?;
-    let chances = [("lost", lost), ("doubled", doubled), ("overtaken", overtaken), ("corrupted", corrupted)];
+    let chances = [("lost", lost), ("doubled", doubled), ("overtaken", overtaken)];
     chances.into_iter().try_for_each(|(name, chance)| within(&format!("{what}.{name}"), *chance, (0, 1000)))
-}
-
-/// Returns the nodes that an action refers to by their ids.
-fn named(action: &Action) -> Vec<NodeId> {
-    let of = |target: &Target| match target {
-        Target::Node(node) => vec![*node],
-        Target::Leader | Target::Follower => Vec::new(),
-    };
-    match action {
-        Action::Isolate { target, .. }
-        | Action::Crash { target, .. }
-        | Action::Pause { target, .. }
-        | Action::Wipe { target, .. }
-        | Action::HoldBack { target, .. }
-        | Action::Restore { target, .. }
-        | Action::SlowDisk { target, .. }
-        | Action::StallDisk { target, .. }
-        | Action::FillDisk { target, .. }
-        | Action::NoDescriptors { target, .. }
-        | Action::SlowMachine { target, .. }
-        | Action::FailSync { target, .. }
-        | Action::FlipBit { target, .. }
-        | Action::ClockRate { target, .. }
-        | Action::ClockJump { target, .. }
-        | Action::ClockStop { target, .. }
-        | Action::Transfer { to: target, .. }
-        | Action::Campaign { target }
-        | Action::Remove { target }
-        | Action::Upgrade { target } => of(target),
-        Action::Partition { side, .. } => side.clone(),
-        Action::Firewall { target, peer, .. } => of(target).into_iter().chain(*peer).collect(),
-        Action::Cut { from, to, .. } => vec![*from, *to],
-        Action::Swizzle { go, back, .. } => [&go[..], &back[..]].concat(),
-        Action::AddVoter { node } | Action::AddLearner { node } => vec![*node],
-        Action::Replace { target, new } => [of(target), vec![*new]].concat(),
-        Action::ChangeJointly { voters, learners, gone, .. } => {
-            [&voters[..], &learners[..], &gone[..]].concat()
-        }
-        Action::StrayMessage { from, to, .. } => [vec![*from], of(to)].concat(),
-        Action::CopyDisk { from, to, .. } => [of(from), of(to)].concat(),
-        Action::SwapDisks { nodes, .. } => nodes.to_vec(),
-        Action::DegradeNetwork { .. }
-        | Action::Server(_)
-        | Action::CrashAll { .. }
-        | Action::BackUp
-        | Action::FailAfterChange { .. }
-        | Action::CreateGroup
-        | Action::RemoveGroup => Vec::new(),
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{GroupSettings, Profile};
+    use crate::plan::{Profile, Target};
 
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
     fn every_plan_that_is_drawn_is_sound() {
-        for profile in Profile::ALL.iter().chain(Profile::SERVERS) {
+        for profile in Profile::ALL {
             for seed in 0..200 {
                 let plan = profile.draw(seed, None);
                 assert_eq!(plan.validate(), Ok(()), "{profile}, seed {seed}");
@@ -242,41 +173,31 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_with_its_name() {
         type Spoil = fn(&mut Plan);
-        let refusals: [(&str, Spoil); 17] = [
+        let refusals: [(&str, Spoil); 15] = [
             ("voters is 0", |plan| plan.voters = 0),
             ("spares is 18446744073709551615", |plan| plan.spares = u64::MAX),
             ("network.lost is 1001", |plan| plan.network.lost = 1001),
             ("network.delay_max", |plan| plan.network.delay_max = Duration::MAX),
             ("network.bandwidth is 9", |plan| plan.network.bandwidth = Some(9)),
-            ("clock_rates[0] is -1000001", |plan| plan.clock_rates = vec![-1_000_001]),
+            ("actions[0] is -1000001", |plan| {
+                plan.actions[0].action = Fault::ClockRate(-1_000_001).on(Target::Leader, SECOND);
+            }),
             ("clients.pause", |plan| plan.clients.pause = Duration::ZERO),
             ("clients.timeout", |plan| plan.clients.timeout = Duration::ZERO),
             ("tick", |plan| plan.nodes.tick = Duration::ZERO),
             ("election_ticks", |plan| plan.nodes.election_ticks = 0),
             ("check_quorum", |plan| (plan.nodes.lease_reads, plan.nodes.check_quorum) = (true, false)),
             ("fault_phase", |plan| plan.fault_phase = Duration::MAX),
-            ("groups[0].voters is 0", |plan| {
-                plan.groups = vec![GroupSettings {
-                    voters: Vec::new(),
-                    clients: 1,
-                    keeps_guard: false,
-                    is_needed: false,
-                }];
-            }),
             ("actions[0].group is 1", |plan| plan.actions[0].group = 1),
             ("actions[0] begins at 7s", |plan| plan.fault_phase = SECOND),
-            ("actions[0] is about node 0", |plan| {
-                plan.actions[0].action = Action::AddVoter { node: NodeId(0) };
-            }),
             ("actions[0] is 1000000s", |plan| {
-                plan.actions[0].action =
-                    Action::Pause { target: Target::Leader, lasts: Duration::from_secs(1_000_000) };
+                plan.actions[0].action = Fault::Pause.on(Target::Leader, SECOND * 1_000_000);
             }),
         ];
         for (words, spoil) in refusals {
             let mut plan = Profile::Mixed.draw(1, None);
-            plan.fault_phase = SECOND * 10;
-            plan.actions = vec![Planned::new(SECOND * 7, Action::Campaign { target: Target::Leader })];
+            (plan.fault_phase, plan.groups) = (SECOND * 10, Vec::new());
+            plan.actions = vec![Planned::new(SECOND * 7, Action::RestartClients)];
             assert_eq!(plan.validate(), Ok(()));
             spoil(&mut plan);
             let refusal = plan.validate().expect_err(words).to_string();

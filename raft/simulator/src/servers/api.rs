@@ -3,7 +3,7 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use quorate::{
-    Client, Config, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
+    Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     client::{Admin, ConnectionBuilder, GroupLeadership, OperationError},
     runtime::{NodeStatus, StopReason},
     server::{Comparison, GroupError, GroupOverview, ServerError},
@@ -153,22 +153,20 @@ impl<S: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Conten
 {
 }
 
-/// Starts a server in the current process.
+/// Starts a server in the current process. `place` is the index of its machine, and its directory.
 pub(super) fn start_server(
     context: &Context,
-    directory: &str,
+    place: (usize, &str),
     options: &ServerOptions,
     logger: Logger,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
     match (context.is_on_disk(), options.is_latest) {
-        (false, false) => start(context, directory, options, logger, Ledger::<1>::new),
-        (false, true) => start(context, directory, options, logger, Ledger::<LATEST>::new),
-        (true, false) if workload::exists() => start(context, directory, options, logger, user_database::<1>),
-        (true, true) if workload::exists() => {
-            start(context, directory, options, logger, user_database::<LATEST>)
-        }
-        (true, false) => start(context, directory, options, logger, |_| OnDisk::new(Database::<1>::open)),
-        (true, true) => start(context, directory, options, logger, |_| OnDisk::new(Database::<LATEST>::open)),
+        (false, false) => start(context, place, options, logger, Ledger::<1>::new),
+        (false, true) => start(context, place, options, logger, Ledger::<LATEST>::new),
+        (true, false) if workload::exists() => start(context, place, options, logger, user_database::<1>),
+        (true, true) if workload::exists() => start(context, place, options, logger, user_database::<LATEST>),
+        (true, false) => start(context, place, options, logger, |_| OnDisk::new(Database::<1>::open)),
+        (true, true) => start(context, place, options, logger, |_| OnDisk::new(Database::<LATEST>::open)),
     }
 }
 
@@ -178,12 +176,12 @@ fn user_database<const VERSION: u32>(group: usize) -> OnDisk<UserDatabase<VERSIO
 
 fn start<S: AnyLedger>(
     context: &Context,
-    directory: &str,
+    place: (usize, &str),
     options: &ServerOptions,
     logger: Logger,
     state: fn(usize) -> S,
 ) -> Result<Box<dyn AnyServer>, ServerError> {
-    let builder = builder(context, directory, &options.address).logger(logger).timeout(START_TIMEOUT);
+    let builder = builder(context, place, &options.address).logger(logger).timeout(START_TIMEOUT);
     let builder = match &options.bootstrap {
         Bootstrap::Create(initial_members) => builder.cluster(initial_members),
         // Without any address, a server with an empty directory would create a cluster.
@@ -199,7 +197,7 @@ fn start<S: AnyLedger>(
 
 /// Runs the only server of another cluster, until its process is killed. Its operators have switched off its timeouts.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
-    let builder = builder(context, directory, address).logger(quorate::logging::discard());
+    let builder = builder(context, (0, directory), address).logger(quorate::logging::discard());
     let builder = builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX);
     if let Ok(server) = builder.start(Ledger::<LATEST>::foreign()) {
         let names = (1..=context.plan.groups.len()).filter_map(group_name);
@@ -209,10 +207,10 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
     }
 }
 
-fn builder<S: State>(context: &Context, directory: &str, address: &str) -> ServerBuilder<S> {
+fn builder<S: State>(context: &Context, (host, directory): (usize, &str), address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
     Server::open(directory).listen(address).insecure().configure(|config| {
-        (config.raft, config.node) = (Config { priority: 0, ..nodes.config(NodeId(1), 0) }, nodes.options());
+        (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
         config.tcp.secret = secret(&context.plan, Role::Server);
         config.node.overrides.session_limits = session_limits(&context.plan);
         config.join_timeout = JOIN_TIMEOUT;

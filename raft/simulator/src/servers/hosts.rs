@@ -1,7 +1,9 @@
 //! Starts and stops the programs of servers, and checks that each server keeps its identity.
 
 use std::{
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr},
+    ops::{Deref, DerefMut},
     sync::Arc,
     time::Duration,
 };
@@ -10,20 +12,21 @@ use parking_lot::Mutex;
 use quorate::NodeId;
 
 use super::{
-    Abort, ServerCluster, Step,
-    api::{Bootstrap, ServerOptions},
-    program::{self, Output, Status},
+    Abort, Step,
+    api::{self, Bootstrap, ServerOptions},
+    injector::Injector,
+    network::Network,
+    program::{self, Exit, Output, Status},
     shared::Context,
     workload::{self, leadership},
 };
 use crate::{
+    checker::Observer,
     counts::Count,
     disk::{self, SimulatedFileSystem, Unsynced},
     os::{Machine, Process},
-    plan::{PowerLoss, Target},
+    plan::{Direction, Fault, PowerLoss, Target},
     random::Random,
-    trace::What,
-    world::Fault,
 };
 
 /// The first port of each server. It gets the next one whenever it moves.
@@ -31,6 +34,29 @@ const FIRST_PORT: u16 = 7000;
 
 /// The time after which a server is started again that has stopped by itself.
 pub(super) const RESTART_AFTER: Duration = Duration::from_millis(500);
+
+/// All hosts, by their indexes, with their faults and what is known about their cluster.
+pub(super) struct Hosts {
+    pub(super) context: Context,
+    random: Random,
+    all: Vec<Host>,
+    pub(super) faults: Injector,
+    pub(super) network: Network,
+    /// The number of initial members of the current cluster, and the hosts whose servers have started in it.
+    pub(super) bootstrap: (usize, BTreeSet<usize>),
+    /// The node ids that servers of the current cluster have had.
+    nodes: BTreeSet<NodeId>,
+    /// Whether the current cluster has been settled at any time.
+    pub(super) was_settled: bool,
+    /// Whether servers or replicas may have come or gone since the cluster was last settled.
+    pub(super) is_reconfiguring: bool,
+    /// When a server has lost data, if one has since then.
+    pub(super) lost_data_at: Option<Duration>,
+    /// How many initial members have lost their data before the cluster was settled for the first time.
+    pub(super) emptied_initial_members: usize,
+    /// The time of the latest action. What a server has published before may be out of date.
+    pub(super) last_action: Duration,
+}
 
 /// A machine on which a server can run, and what its operator knows about it.
 pub(super) struct Host {
@@ -98,7 +124,7 @@ pub(super) fn ip(network: u8, number: usize) -> IpAddr {
 
 impl Host {
     /// Creates the machines of a plan.
-    pub(super) fn all(context: &Context) -> Vec<Self> {
+    fn all(context: &Context) -> Vec<Self> {
         let plan = &context.plan;
         let mut random = Random::new(plan.seed, "hosts");
         let [initial_members, spares] =
@@ -137,10 +163,9 @@ impl Host {
         self.options.address.clone()
     }
 
-    /// Returns whether the disk has failed or refused an operation of the current program, or may have.
+    /// Returns whether the disk has failed an operation of the current program, or has lost its files.
     pub(super) fn has_disk_fault(&self) -> bool {
-        let history = self.disk_history;
-        history.was_exhausted || history.was_deleted || self.disk_failures() > history.failures_before
+        self.disk_history.was_deleted || self.disk_failures() > self.disk_history.failures_before
     }
 
     fn disk_failures(&self) -> u64 {
@@ -153,36 +178,68 @@ impl Host {
     }
 }
 
-impl ServerCluster {
+impl Deref for Hosts {
+    type Target = [Host];
+
+    fn deref(&self) -> &[Host] {
+        &self.all
+    }
+}
+
+impl DerefMut for Hosts {
+    fn deref_mut(&mut self) -> &mut [Host] {
+        &mut self.all
+    }
+}
+
+impl Hosts {
+    pub(super) fn new(context: &Context) -> Self {
+        let all = Host::all(context);
+        Self {
+            context: context.clone(),
+            random: Random::new(context.plan.seed, "servers"),
+            faults: Injector::new(context, all.iter().map(|host| host.machine.clone())),
+            network: Network::new(context, all.len()),
+            all,
+            bootstrap: (0, BTreeSet::new()),
+            nodes: BTreeSet::new(),
+            was_settled: false,
+            is_reconfiguring: true,
+            lost_data_at: None,
+            emptied_initial_members: 0,
+            last_action: Duration::ZERO,
+        }
+    }
+
     /// Returns the indexes of the hosts on which the operators want a server.
     pub(super) fn wanted(&self) -> Vec<usize> {
-        (0..self.hosts.len()).filter(|at| self.hosts[*at].is_wanted).collect()
+        (0..self.all.len()).filter(|at| self.all[*at].is_wanted).collect()
     }
 
     /// Returns those of the wanted hosts whose servers should have a vote.
     pub(super) fn voters(&self) -> Vec<usize> {
-        self.wanted().into_iter().filter(|at| !self.hosts[*at].options.is_learner).collect()
+        self.wanted().into_iter().filter(|at| !self.all[*at].options.is_learner).collect()
     }
 
     /// Returns the other wanted hosts, whose servers should be read replicas.
     pub(super) fn learners(&self) -> Vec<usize> {
-        self.wanted().into_iter().filter(|at| self.hosts[*at].options.is_learner).collect()
+        self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
 
     /// Returns the addresses of the members of the cluster, as far as the operators know, without that of one host.
     pub(super) fn members_except(&self, at: usize) -> Vec<String> {
-        let members = self.wanted().into_iter().filter(|other| *other != at && self.hosts[*other].was_member);
-        members.map(|member| self.hosts[member].address()).collect()
+        let members = self.wanted().into_iter().filter(|other| *other != at && self.all[*other].was_member);
+        members.map(|member| self.all[member].address()).collect()
     }
 
     /// Returns the statuses of all running servers.
     pub(super) fn statuses(&self) -> impl Iterator<Item = Arc<Status>> {
-        self.hosts.iter().filter_map(Host::status)
+        self.all.iter().filter_map(Host::status)
     }
 
     /// Returns the address of a group's leader, if a server believes that it leads.
     pub(super) fn leader_of(&self, group: usize) -> Option<usize> {
-        self.hosts.iter().position(|host| {
+        self.all.iter().position(|host| {
             host.status().is_some_and(|status| match status.group(group) {
                 Some(overview) => overview.leader == Some(host.address()),
                 None => group == 0 && status.leader == Some(status.node),
@@ -194,13 +251,13 @@ impl ServerCluster {
     pub(super) fn resolve(&mut self, group: usize, target: Target) -> Step<usize> {
         let (wanted, leader) = (self.wanted(), self.leader_of(group));
         let found = match target {
-            Target::Node(NodeId(number)) => {
+            Target::Machine(number) => {
                 wanted.iter().find(|at| **at as u64 + 1 >= number).or(wanted.first()).copied()
             }
             Target::Leader => leader.or_else(|| self.random.pick(&wanted).copied()),
             Target::Follower => {
                 let followers = wanted.iter().copied().filter(|at| Some(*at) != leader);
-                followers.min_by_key(|at| self.hosts[*at].running.is_none())
+                followers.min_by_key(|at| self.all[*at].running.is_none())
             }
         };
         found.ok_or(Abort::Skipped("there is no such server"))
@@ -215,62 +272,59 @@ impl ServerCluster {
                 && (host.was_member || is_initial_member)
                 && (host.running.is_some() || host.start_at.is_some())
         };
-        let listed = self.hosts.iter().enumerate().filter(|(_, host)| is_listed(host));
+        let listed = self.all.iter().enumerate().filter(|(_, host)| is_listed(host));
         let mut shared = self.context.lock();
         shared.addresses = listed.map(|(at, host)| (at, host.address())).collect();
         for (group, settings) in (1..).zip(&self.context.plan.groups) {
             let hosts =
-                settings.voters.iter().filter_map(|node| usize::try_from(node.0).ok()?.checked_sub(1));
-            let hosts = hosts.filter(|at| self.hosts.get(*at).is_some_and(|host| !host.options.is_learner));
+                settings.voters.iter().filter_map(|number| usize::try_from(*number).ok()?.checked_sub(1));
+            let hosts = hosts.filter(|at| self.all.get(*at).is_some_and(|host| !host.options.is_learner));
             shared.groups[group].placement =
                 hosts.filter_map(|at| shared.addresses.get(&at).cloned()).collect();
         }
     }
 
-    pub(super) fn tick_hosts(&mut self) {
-        for at in 0..self.hosts.len() {
-            let (now, host) = (self.now(), &self.hosts[at]);
-            let Some(running) = &host.running else {
-                if host.is_wanted
-                    && host.start_at.is_some_and(|start| start <= now)
-                    && !self.is_address_taken(at)
-                {
-                    self.start(at);
-                }
-                continue;
-            };
-            let (status, exit) = {
-                let mut output = running.output.lock();
-                (output.status.clone(), output.exit.take())
-            };
-            let (is_alive, is_checked) = (running.process.is_alive(), running.is_checked);
-            if let Some(status) = status {
-                if !is_checked {
-                    self.on_started(at, &status);
-                }
-                let has_joined = status.is_voter() || status.learners.contains(&status.node);
-                self.hosts[at].is_established |= has_joined && status.leader.is_some();
-            }
-            if !is_alive || exit.is_some() {
-                let downtime = self.hosts[at].downtime.take().unwrap_or(RESTART_AFTER);
-                self.crash(at, PowerLoss::None, downtime);
-            }
-            if !is_alive {
-                self.context.note(format!("m{} has lost its power", at + 1));
-                self.hosts[at].machine.disk().stop_failing();
-                self.disturb();
-            } else if let Some(exit) = exit {
-                self.follow_advice(at, &exit);
-            }
-        }
+    /// Returns whether the program on a host is to be started now.
+    pub(super) fn is_due(&self, at: usize) -> bool {
+        let host = &self.all[at];
+        host.is_wanted
+            && host.running.is_none()
+            && host.start_at.is_some_and(|start| start <= self.context.now())
+            && !self.is_address_taken(at)
     }
 
-    fn start(&mut self, at: usize) {
-        self.check_log_before_start(at);
-        let (context, host) = (self.context.clone(), &mut self.hosts[at]);
+    /// Looks at the program on a host. Returns its exit, if it has ended by itself.
+    pub(super) fn poll(&mut self, at: usize) -> Option<Exit> {
+        let running = self.all[at].running.as_ref()?;
+        let (status, exit) = {
+            let mut output = running.output.lock();
+            (output.status.clone(), output.exit.take())
+        };
+        let (is_alive, is_checked) = (running.process.is_alive(), running.is_checked);
+        if let Some(status) = status {
+            if !is_checked {
+                self.on_started(at, &status);
+            }
+            let has_joined = status.is_voter() || status.learners.contains(&status.node);
+            self.all[at].is_established |= has_joined && status.leader.is_some();
+        }
+        if !is_alive || exit.is_some() {
+            let downtime = self.all[at].downtime.take().unwrap_or(RESTART_AFTER);
+            self.crash(at, PowerLoss::None, downtime);
+        }
+        if !is_alive {
+            self.context.note(format!("m{} has lost its power", at + 1));
+            self.all[at].machine.disk().stop_failing();
+            self.disturb();
+        }
+        exit.filter(|_| is_alive)
+    }
+
+    /// Starts the program on a host. A replacement starts without a vote, and gets it from `replace`.
+    pub(super) fn start(&mut self, at: usize, is_replacement: bool) {
+        let (context, host) = (self.context.clone(), &mut self.all[at]);
         let (mut options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
-        // It gets its vote from `replace`.
-        options.is_learner |= self.operators.is_replacement(at);
+        options.is_learner |= is_replacement;
         context.note(format!("m{} starts: {options:?}", at + 1));
         if options.is_latest {
             context.lock().earlier_programs.remove(&host.machine.host());
@@ -278,15 +332,15 @@ impl ServerCluster {
             context.lock().earlier_programs.insert(host.machine.host());
         }
         host.disk_history = DiskHistory {
-            was_exhausted: [Fault::FullDisk(at), Fault::NoDescriptors(at)]
-                .iter()
-                .any(|it| self.faults.contains(it)),
-            has_stalled: self.faults.contains(&Fault::StallDisk(at)),
+            was_exhausted: self.faults.has(at, Fault::FullDisk) || self.faults.has(at, Fault::NoDescriptors),
+            has_stalled: self.faults.has(at, Fault::StallDisk),
             failures_before: host.disk_failures(),
             ..DiskHistory::default()
         };
         let since = context.now();
         let process = host.machine.start_process(&format!("server on m{}", at + 1));
+        Observer::attach(&context, &process, at);
+        self.faults.on_start(at, process.clone());
         let of_program = Arc::clone(&output);
         process.spawn("main", move || program::run(&context, at, &options, &of_program));
         host.running = Some(Running { process, output, since, is_checked: false });
@@ -294,11 +348,8 @@ impl ServerCluster {
 
     /// Ends the program of a server at once, and starts it again after `downtime`.
     pub(super) fn crash(&mut self, at: usize, power: PowerLoss, downtime: Duration) {
-        let (now, host) = (self.now(), &mut self.hosts[at]);
-        if let Some(status) = host.status() {
-            self.context
-                .record(Some(status.node), What::Stopped(format!("the process on m{} has ended", at + 1)));
-        }
+        let (now, host) = (self.context.now(), &mut self.all[at]);
+        self.context.on_exit(at);
         if let Some(running) = host.running.take() {
             leadership::on_exit(&self.context, &running.output, &mut self.random);
             if power == PowerLoss::None {
@@ -320,9 +371,11 @@ impl ServerCluster {
         downtime: Duration,
     ) {
         self.crash(at, PowerLoss::Whole, downtime);
-        let host = &mut self.hosts[at];
+        let host = &mut self.all[at];
         disk.set_capacity(None);
+        disk.withhold_descriptors(false);
         host.machine.replace_disk(disk);
+        self.context.lock().checker.on_disk_replaced(at);
         (host.directory, host.is_established) = (directory, false);
         self.is_reconfiguring = true;
     }
@@ -335,15 +388,15 @@ impl ServerCluster {
     /// Starts a new server on a spare machine, and returns its index.
     pub(super) fn set_up(&mut self, bootstrap: Bootstrap) -> Step<usize> {
         let at = self
-            .hosts
+            .all
             .iter()
             .position(|host| !host.is_wanted)
             .ok_or(Abort::Skipped("there is no spare machine"))?;
         let delay = self.random.duration(Duration::ZERO, Duration::from_millis(300));
         self.empty(at, delay);
-        let is_latest = self.hosts.iter().any(|host| host.is_wanted && host.options.is_latest)
+        let is_latest = self.all.iter().any(|host| host.is_wanted && host.options.is_latest)
             && (workload::exists() || self.random.per_mille(800));
-        let host = &mut self.hosts[at];
+        let host = &mut self.all[at];
         (host.is_wanted, host.was_member) = (true, false);
         host.options = ServerOptions {
             address: host.address(),
@@ -357,14 +410,13 @@ impl ServerCluster {
 
     /// Checks the identity of a server that has started.
     fn on_started(&mut self, at: usize, status: &Status) {
-        self.context.record(Some(status.node), What::Started);
         self.context.note(format!("m{} is {}", at + 1, status.node));
         if self.context.lock().cluster != Some(status.cluster) {
             self.on_new_cluster(at, status);
         }
         self.bootstrap.1.insert(at);
         let (node, is_unused) = (status.node, self.nodes.insert(status.node));
-        let host = &mut self.hosts[at];
+        let host = &mut self.all[at];
         let (directory, is_correct) = match host.directory {
             Directory::Of(before) => (Directory::Of(node), node == before),
             Directory::Damaged(before) => (host.directory, node == before),
@@ -385,7 +437,7 @@ impl ServerCluster {
         if !is_correct {
             let message =
                 format!("the directory of m{} was {before:?}, and its server is {node} now", at + 1);
-            self.violate(0, "one node id for each directory", message);
+            self.context.violate(0, "one node id for each directory", message);
         }
     }
 
@@ -394,7 +446,7 @@ impl ServerCluster {
         let (initial_members, started) = &self.bootstrap;
         if self.was_settled || started.len() > initial_members / 2 {
             let message = format!("m{} belongs to another cluster than the servers {:?}", at + 1, self.nodes);
-            self.violate(0, "one cluster", message);
+            self.context.violate(0, "one cluster", message);
         }
         if self.context.lock().cluster.is_some() {
             self.begin_cluster();
@@ -416,5 +468,145 @@ impl ServerCluster {
             group.history = Default::default();
             group.removed.clear();
         }
+    }
+
+    /// Records that an action changes the cluster now.
+    pub(super) fn disturb(&mut self) {
+        self.last_action = self.context.now();
+        self.context.lock().settled_since = None;
+    }
+
+    /// Returns the correct list of initial members.
+    pub(super) fn initial_members(&self) -> Vec<String> {
+        let count = usize::try_from(self.context.plan.voters).unwrap_or(usize::MAX);
+        self.all.iter().take(count).map(Host::address).collect()
+    }
+
+    /// Returns the addresses of the members, or those of the initial members if there are none yet.
+    pub(super) fn contact_addresses(&self) -> Vec<String> {
+        let mut members = self.members_except(usize::MAX);
+        members.retain(|address| !self.network.has_foreign_server(address));
+        if members.is_empty() { self.initial_members() } else { members }
+    }
+
+    /// Starts a new server on a spare machine, as a read replica or as a voter.
+    pub(super) fn set_up_as(&mut self, is_learner: bool) -> Step<usize> {
+        if self.contact_addresses().iter().any(|address| self.network.has_foreign_server(address)) {
+            self.network.stop_foreign_servers();
+        }
+        let at = self.set_up(Bootstrap::Join(self.contact_addresses()))?;
+        self.all[at].options.is_learner = is_learner;
+        Ok(at)
+    }
+
+    pub(super) fn keep_down(&mut self, at: usize, power: PowerLoss) {
+        self.context.note(format!("m{} stops for a long time: {power:?}", at + 1));
+        self.crash(at, power, Duration::ZERO);
+        self.all[at].start_at = None;
+        self.disturb();
+        self.publish_addresses();
+    }
+
+    /// Returns the groups that must work without these servers. That is true of all for which the library has chosen.
+    pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
+        let mut groups = self.context.wanted_groups();
+        groups.retain(|group| {
+            let is_placed = *group > 0 && !self.context.plan.groups[group - 1].voters.is_empty();
+            !is_placed
+                || self.statuses().all(|status| {
+                    status.group(*group).is_some_and(|overview| {
+                        let down =
+                            stopped.iter().filter(|at| overview.servers.contains(&self.all[**at].address()));
+                        2 * down.count() < overview.servers.len()
+                    })
+                })
+        });
+        groups
+    }
+
+    pub(super) fn is_address_taken(&self, at: usize) -> bool {
+        self.network.has_foreign_server(&self.all[at].options.address)
+    }
+
+    pub(super) fn is_without_faults(&self) -> bool {
+        let is_reliable = !self.network.is_unreliable || self.context.plan.network.lost == 0;
+        is_reliable && self.faults.is_empty() && self.all.iter().all(|host| host.downtime.is_none())
+    }
+
+    /// Starts the only server of another cluster at the address of a server that is down.
+    pub(super) fn start_foreign_server(&mut self, at: usize, lasts: Duration) {
+        let (context, address) = (self.context.clone(), self.all[at].address());
+        let (directory, process) = (
+            format!("/foreign-{}", self.context.now().as_micros()),
+            self.all[at].machine.start_process("foreign"),
+        );
+        self.network.add_foreign_server(process.clone(), address.clone(), self.context.now() + lasts);
+        process.spawn("main", move || api::run_foreign_server(&context, &directory, &address));
+    }
+
+    pub(super) fn end_network_faults(&mut self) {
+        self.network.is_unreliable = false;
+        self.network.stop_foreign_servers();
+        if !self.faults.is_empty() {
+            self.faults.end_until(Duration::MAX);
+            self.disturb();
+        }
+    }
+
+    /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
+    /// create another cluster, or find none.
+    pub(super) fn on_data_lost(&mut self, at: usize) {
+        self.lost_data_at = Some(self.context.now());
+        self.network.stop_foreign_servers();
+        let members = self.members_except(at);
+        let options = &mut self.all[at].options;
+        let (Bootstrap::Create(list) | Bootstrap::Join(list)) = &options.bootstrap;
+        if list.iter().all(|address| *address == options.address) && !members.is_empty() {
+            (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
+        }
+    }
+
+    /// Begins a fault that lasts for a while.
+    pub(super) fn add_fault(&mut self, at: usize, fault: Fault, lasts: Duration) {
+        let history = &mut self.all[at].disk_history;
+        history.was_exhausted |= matches!(fault, Fault::FullDisk | Fault::NoDescriptors);
+        history.has_stalled |= fault == Fault::StallDisk;
+        self.faults.begin(at, fault, lasts);
+    }
+
+    /// Cuts a server off from the other servers. Clients can still reach it.
+    pub(super) fn isolate(&mut self, at: usize, lasts: Duration) {
+        self.add_fault(at, Fault::Isolate(Direction::Both), lasts);
+    }
+
+    /// Makes the program stop its server. A server that is still starting is killed.
+    pub(super) fn stop(&mut self, at: usize, downtime: Duration) {
+        match &self.all[at].running {
+            Some(running) if self.all[at].status().is_some() => {
+                running.output.lock().should_stop = true;
+                self.all[at].downtime = Some(downtime);
+            }
+            Some(_) => self.crash(at, PowerLoss::None, downtime),
+            None => {}
+        }
+    }
+
+    /// Starts a server again with another program.
+    pub(super) fn install(&mut self, at: usize, is_latest: bool, downtime: Duration) {
+        self.all[at].options.is_latest = is_latest;
+        if self.all[at].running.is_some() {
+            self.crash(at, PowerLoss::None, downtime);
+        }
+        self.disturb();
+    }
+
+    pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
+        let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
+        let has_replica = |at: &usize| {
+            group == 0
+                || self.all[*at].options.is_learner
+                || servers.iter().flatten().any(|it| *it == self.all[*at].address())
+        };
+        self.wanted().into_iter().filter(has_replica).collect()
     }
 }

@@ -13,9 +13,10 @@ use quorate::{Replicated, typed::Digest};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    faults::{divergence, panics},
     load::{self, Blob, DatabaseLock},
-    workload::{UserState, comparison::Cause, on_disk::UserView, programs},
+    operators::failures,
+    scenarios::divergence,
+    workload::{self, UserState, comparison::Cause, on_disk::UserView, programs},
 };
 use crate::{os, plan::Bug};
 
@@ -87,6 +88,8 @@ pub(super) enum Command {
     Lease(u64, Duration),
     /// Does the same as `Append`, and replaces the blob in the state.
     Store(u64, Blob),
+    /// Does the same as `Append`, but takes room in the log.
+    Padded(u64, Blob),
     /// Does the same as `Append`, and adds this many bytes to the reply.
     Fetch(u64, usize),
     /// Does the same as `Append`, and applies a command that needs this version to the user's state.
@@ -115,6 +118,7 @@ impl Command {
             | Self::AppendV2(number)
             | Self::Lease(number, _)
             | Self::Store(number, _)
+            | Self::Padded(number, _)
             | Self::Fetch(number, _)
             | Self::User(number, ..) => Some(*number),
             Self::Get
@@ -161,7 +165,7 @@ impl Contents {
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
                 let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());
-                panics::fail_in_apply(number, bug);
+                failures::fail_in_apply(number, bug);
                 self.view.broken_rule = before;
             }
             _ => {}
@@ -169,6 +173,7 @@ impl Contents {
         let Some(number) = command.number() else {
             return self.view.clone();
         };
+        workload::delay();
         let view = &mut self.view;
         if introduced_in(command) > view.upgrades + 1 {
             view.broken_rule = Some(format!("{command:?} was applied before its version began"));
@@ -243,7 +248,7 @@ impl Contents {
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
         if self.has_broken_timer {
-            panics::fail();
+            failures::fail();
         }
         self.user.iter_mut().for_each(|user| user.advance_time(passed));
         self.compare_user(Cause::Time);

@@ -18,19 +18,14 @@ use quorate::{
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
     clients,
-    faults::{divergence::check_alarms, panics},
     history::check_rules,
     ledger::Contents,
+    operators::failures,
+    scenarios::divergence::check_alarms,
     shared::{Context, group_name},
-    workload::{self, leadership},
+    workload::leadership,
 };
-use crate::{
-    counts::Count,
-    os,
-    plan::{Action, Planned},
-    trace::What,
-    violation::ensure,
-};
+use crate::{os, violation::ensure};
 
 /// The interval at which the program publishes its status, and looks for groups to start.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -144,13 +139,10 @@ impl Program {
     fn add_group(&self, context: &Context, group: usize, started: StartedGroup, output: &Arc<Mutex<Output>>) {
         let (context, handle, output) = (context.clone(), Arc::clone(&started.1), Arc::clone(output));
         let earlier = self.groups.lock().insert(group, started);
-        let keeps_guard = group == 0 || context.plan.groups[group - 1].keeps_guard;
-        let is_firewall = |planned: &Planned| matches!(planned.action, Action::Firewall { .. });
-        // False hints must not let two guards overlap, so the simulator then keeps one for its own check.
-        let is_checked = group == 0 && context.plan.actions.iter().any(is_firewall);
+        let keeps_guard =
+            if group == 0 { context.plan.keeps_guard } else { context.plan.groups[group - 1].keeps_guard };
         if earlier.is_none()
             && keeps_guard
-            && (workload::exists() || is_checked)
             && let Some(node) = self.server.main_group().status().map(|status| status.core.id)
         {
             let cluster = self.server.cluster_id();
@@ -235,7 +227,7 @@ impl Program {
 
     /// Publishes the server's status until it stops, and returns the reason.
     fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
-        let (main, mut role, mut committed) = (self.server.main_group(), None, None);
+        let main = self.server.main_group();
         while let Some(status) = main.status() {
             if let Some(reason) = status.stopped {
                 return reason;
@@ -249,19 +241,11 @@ impl Program {
                 return reason;
             }
             let failures = failures_of(&groups);
-            if let Some(failure) = failures.values().find(|failure| !panics::is_planted(failure)) {
+            if let Some(failure) = failures.values().find(|failure| !failures::is_planted(failure)) {
                 // An operator restarts the server. The main thread checks that its disk has really failed.
                 return StateError::new(failure.to_string()).into();
             }
             let (core, members) = (&status.core, &status.core.membership);
-            let now = (core.hard_state.term, core.role, core.leader);
-            if role.replace(now) != Some(now) {
-                context.record(Some(core.id), What::Role { term: now.0, role: now.1, leader: now.2 });
-                context.lock().counts.add(Count::Leaders, u64::from(core.leader == Some(core.id)));
-            }
-            if committed.replace(core.hard_state.commit) != Some(core.hard_state.commit) {
-                context.record(Some(core.id), What::Committed(core.hard_state.commit));
-            }
             let learners: BTreeSet<_> = self.server.read_replicas().into_iter().map(NodeId).collect();
             let is_changing = members.voters.is_joint() || !members.learners.iter().eq(&learners);
             let status = Status {
@@ -307,11 +291,15 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
 
 /// Runs the program on the machine with the index `host`. The main thread kills its process when it has an [`Exit`].
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
-    let server =
-        match api::start_server(context, api::DIRECTORY, options, context.logger(format!("m{}", host + 1))) {
-            Ok(server) => server,
-            Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
-        };
+    let server = match api::start_server(
+        context,
+        (host, api::DIRECTORY),
+        options,
+        context.logger(format!("m{}", host + 1)),
+    ) {
+        Ok(server) => server,
+        Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
+    };
     let program = Arc::new(Program { server, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
     let repeat = |name: &str, interval, step: fn(&Program, &Context, usize, &Arc<Mutex<Output>>)| {

@@ -12,8 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate::{GroupId, NodeId};
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
-use super::{history::History, workload::comparison::FirstStates};
+use super::{Abort, history::History, workload::comparison::FirstStates};
 use crate::{
+    checker::Checker,
     counts::{Count, Counts},
     os::{self, Os, Process},
     plan::Plan,
@@ -23,7 +24,7 @@ use crate::{
 
 /// The context of every simulated thread of one simulation.
 #[derive(Clone)]
-pub(super) struct Context {
+pub(crate) struct Context {
     pub(super) os: Os,
     pub(super) plan: Arc<Plan>,
     pub(super) shared: Arc<Mutex<Shared>>,
@@ -32,10 +33,11 @@ pub(super) struct Context {
 /// The data that all simulated threads share. A thread must not block while it holds the lock, so it must not call the
 /// library or drop one of its handles either.
 #[derive(Default)]
-pub(super) struct Shared {
-    pub(super) trace: Trace,
-    pub(super) counts: Counts,
-    pub(super) violation: Option<Violation>,
+pub(crate) struct Shared {
+    pub(crate) trace: Trace,
+    pub(crate) checker: Checker,
+    pub(crate) counts: Counts,
+    pub(crate) violation: Option<Violation>,
     /// The number of requests that clients have begun. It is also the number of the latest command.
     pub(super) requests: u64,
     /// How many commands clients have sent without waiting for them.
@@ -62,14 +64,14 @@ pub(super) struct Shared {
     pub(super) diverged: Option<usize>,
     /// The host whose program does not start the named groups yet.
     pub(super) without_groups: Option<usize>,
-    /// How long the user's state takes for each command, by the address of its machine.
+    /// How long the state takes for each command, by the address of its machine.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     /// The first reply of a user's state to each command, by the group and the digest of all commands up to it.
     pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
-    /// The greatest token with which a guard of the main group was held, by the id of the cluster.
-    pub(super) latest_guards: BTreeMap<u64, quorate::FencingToken>,
+    /// The greatest token with which a guard was held, by the ids of its cluster and its group.
+    pub(super) latest_guards: BTreeMap<(u64, Option<GroupId>), quorate::FencingToken>,
     pub(super) first_states: FirstStates,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
@@ -132,16 +134,23 @@ pub(super) fn group_name(group: usize) -> Option<String> {
 }
 
 impl Context {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Shared> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock()
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.os.now()
     }
 
     pub(super) fn is_on_disk(&self) -> bool {
-        self.plan.machines.durable != 0
+        self.plan.on_disk
+    }
+
+    /// Returns the number of a new request.
+    pub(super) fn next_number(&self) -> u64 {
+        let mut shared = self.lock();
+        shared.requests += 1;
+        shared.requests
     }
 
     pub(super) fn count(&self, what: Count) {
@@ -151,6 +160,20 @@ impl Context {
     pub(super) fn record(&self, node: Option<NodeId>, what: What) {
         let now = self.now();
         self.lock().trace.record(now, node, what);
+    }
+
+    /// Records something about all nodes on a machine.
+    pub(super) fn record_on(&self, host: usize, what: &What) {
+        let (now, mut shared) = (self.now(), self.lock());
+        for (group, node) in shared.checker.nodes_on(host) {
+            shared.trace.record_in(now, group, Some(node), what.clone());
+        }
+    }
+
+    /// Records that the process on a machine has ended.
+    pub(super) fn on_exit(&self, host: usize) {
+        self.record_on(host, &What::Stopped(format!("the process on m{} has ended", host + 1)));
+        self.lock().checker.on_exit(host);
     }
 
     pub(super) fn note(&self, text: impl Into<String>) {
@@ -201,5 +224,25 @@ impl Drain for TraceDrain {
 
     fn is_enabled(&self, level: Level) -> bool {
         level.is_at_least(Level::Info)
+    }
+}
+
+impl Context {
+    pub(super) fn wanted_groups(&self) -> Vec<usize> {
+        let shared = self.lock();
+        (0..shared.groups.len()).filter(|group| shared.groups[*group].is_wanted).collect()
+    }
+
+    /// Records a violation that the main thread has found.
+    pub(super) fn violate(&self, group: usize, guarantee: &'static str, message: String) -> Abort {
+        self.report(group, Err(BrokenGuarantee::new(guarantee, message)));
+        Abort::Violated
+    }
+
+    /// Lets the programs start a group.
+    pub(super) fn want_group(&self, group: usize) {
+        self.count(Count::GroupsCreated);
+        let state = &mut self.lock().groups[group];
+        (state.is_wanted, state.incarnation) = (true, state.incarnation + 1);
     }
 }

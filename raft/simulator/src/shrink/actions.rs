@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Search;
-use crate::plan::{Action, Plan, PowerLoss};
+use crate::plan::{Action, Fault, Plan, PowerLoss};
 
 /// The units to which durations are rounded, in milliseconds. The largest one that works is used.
 const ROUND: [u64; 5] = [1000, 500, 100, 10, 1];
@@ -70,7 +70,7 @@ impl Search<'_> {
 }
 
 fn keep_power(action: &mut Action) {
-    if let Action::Crash { power, .. } = action {
+    if let Action::Fault { fault: Fault::Crash(power), .. } = action {
         *power = PowerLoss::None;
     }
 }

@@ -10,7 +10,7 @@ impl Search<'_> {
     pub(super) fn end_with_the_violation(&mut self) {
         let end = self.violation.at + Duration::from_millis(1);
         self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
-        // On whole servers, the fault phase begins only after the bootstrap, so it may still be much too long.
+        // With a user's workload, the fault phase begins only after the bootstrap, so it may still be much too long.
         let half =
             |plan: &mut Plan| end_fault_phase(plan, Duration::from_secs(plan.fault_phase.as_secs() / 2));
         while self.keeps(half) {}
@@ -21,7 +21,7 @@ impl Search<'_> {
         let fault_phase = u64::try_from(self.plan.fault_phase.as_millis()).unwrap_or(u64::MAX);
         self.lower(fault_phase, 0, |plan, millis| end_fault_phase(plan, Duration::from_millis(millis)));
         self.lower(self.plan.clients.count as u64, 0, |plan, count| {
-            plan.set_clients(usize::try_from(count).unwrap_or(usize::MAX));
+            plan.clients.count = usize::try_from(count).unwrap_or(usize::MAX);
         });
         self.lower(self.plan.clients.requests, 0, |plan, requests| plan.clients.requests = requests);
         // If the workload needs its groups, a plan without them would be a different test, and not a smaller one.
@@ -32,7 +32,6 @@ impl Search<'_> {
             }
         }
         self.lower(self.plan.spares, 0, |plan, spares| plan.spares = spares);
-        self.lower(self.plan.learners, 0, |plan, learners| plan.learners = learners);
         self.lower(self.plan.voters, 1, |plan, voters| plan.voters = voters);
     }
 }

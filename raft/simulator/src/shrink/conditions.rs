@@ -1,9 +1,9 @@
-//! Simplifies the conditions: a good network, constant disks, true clocks, and default settings.
+//! Simplifies the conditions: a good network, constant disks, and default settings.
 
 use serde_json::{Map, Value};
 
 use super::Search;
-use crate::plan::{MachineSettings, NetworkConditions, NodeSettings, Plan};
+use crate::plan::{NetworkConditions, NodeSettings, Plan};
 
 impl Search<'_> {
     /// Gives everything its usual value where that is possible.
@@ -11,15 +11,9 @@ impl Search<'_> {
         self.simplify_network();
         self.keeps(|plan| plan.secrets = false);
         self.keeps(|plan| plan.disks.sync_max = plan.disks.sync_min);
-        self.keeps(|plan| plan.machines = MachineSettings::default());
-        self.keeps(|plan| plan.machines.durable = 0);
+        self.keeps(|plan| plan.on_disk = false);
+        self.keeps(|plan| plan.keeps_guard = false);
         self.keeps(|plan| plan.clients.lost = 0);
-        self.keeps(|plan| plan.clients.steady_reads = false);
-        if !self.keeps(|plan| plan.clock_rates.clear()) {
-            for node in 0..self.plan.clock_rates.len() {
-                self.keeps(|plan| plan.clock_rates[node] = 0);
-            }
-        }
         self.keeps(|plan| defaults().into_iter().for_each(|(name, value)| set(&mut plan.nodes, name, value)));
         for (name, value) in defaults() {
             self.keeps(|plan| set(&mut plan.nodes, name, value));
@@ -34,13 +28,12 @@ impl Search<'_> {
             let NetworkConditions { delay_min, delay_max, .. } = NetworkConditions::fair();
             (plan.network.delay_min, plan.network.delay_max) = (delay_min, delay_max);
         };
-        let simpler: [fn(&mut Plan); 6] = [
+        let simpler: [fn(&mut Plan); 5] = [
             fair,
             |plan| plan.network.bandwidth = None,
             |plan| plan.network.lost = 0,
             |plan| plan.network.doubled = 0,
             |plan| plan.network.overtaken = 0,
-            |plan| plan.network.corrupted = 0,
         ];
         for change in simpler {
             self.keeps(change);
@@ -48,19 +41,8 @@ impl Search<'_> {
     }
 }
 
-/// These settings keep their values. Most of them decide how fast a cluster recovers, and the plan only gives it a
-/// certain time for that. Segments stay small because disks are in memory.
-const KEPT: [&str; 9] = [
-    "tick",
-    "election_ticks",
-    "heartbeat_ticks",
-    "snapshot_ticks",
-    "unknown_after_ticks",
-    "read_timeout_ticks",
-    "catch_up_rounds",
-    "catch_up_ticks",
-    "segment_bytes",
-];
+/// These settings keep their values, because each depends on the others. Segments stay small because disks are in memory.
+const KEPT: [&str; 4] = ["tick", "election_ticks", "heartbeat_ticks", "segment_bytes"];
 
 /// Returns the default values of the other settings, by their names.
 fn defaults() -> Map<String, Value> {

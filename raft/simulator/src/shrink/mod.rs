@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `actions` | the actions: fewer of them, with shorter pauses and round durations |
 //! | `cluster` | the size: a shorter fault phase, fewer nodes, fewer clients with fewer requests |
-//! | `conditions` | the conditions: a good network, constant disks, true clocks, default settings |
+//! | `conditions` | the conditions: a good network, constant disks, default settings |
 
 mod actions;
 mod cluster;

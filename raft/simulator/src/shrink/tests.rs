@@ -3,25 +3,22 @@
 use std::time::Duration;
 
 use super::*;
-use crate::plan::{Action, NetworkConditions, Planned, PowerLoss, Profile, Target};
-use quorate::NodeId;
+use crate::plan::{Action, Fault, NetworkConditions, Planned, PowerLoss, Profile, Target};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a plan with crashes of nodes 1 to 5 in turn, one every 333 milliseconds. Every seventh action is a campaign
+/// Returns a plan with crashes of nodes 1 to 5 in turn, one every 333 milliseconds. Every seventh action is a pause
 /// instead.
 fn plan(actions: u64) -> Plan {
     let mut plan = Profile::Mixed.draw(1, Some(5));
-    (plan.learners, plan.spares) = (1, 2);
+    plan.spares = 2;
     (plan.clients.count, plan.clients.requests, plan.clients.lost) = (4, 1000, 10);
     (plan.nodes.max_message_bytes, plan.nodes.keep_entries) = (4096, 10);
     plan.network = NetworkConditions { lost: 10, doubled: 10, ..NetworkConditions::fair() };
     plan.fault_phase = SECOND * 3600;
-    let action = |number| match (Target::Node(NodeId(1 + number % 5)), number % 7) {
-        (target, 6) => Action::Campaign { target },
-        (target, _) => {
-            Action::Crash { target, power: PowerLoss::Whole, down: Duration::from_micros(1_234_567) }
-        }
+    let action = |number| match (Target::Machine(1 + number % 5), number % 7) {
+        (target, 6) => Fault::Pause.on(target, SECOND),
+        (target, _) => Fault::Crash(PowerLoss::Whole).on(target, Duration::from_micros(1_234_567)),
     };
     let planned = |number| Planned::new(Duration::from_millis(333 * number), action(number));
     plan.actions = (1..=actions).map(planned).collect();
@@ -40,7 +37,7 @@ fn shrink_while(plan: &Plan, runs: u64, mut breaks: impl FnMut(&Plan) -> bool) -
 }
 
 fn is_crash_of(planned: &Planned, node: u64) -> bool {
-    matches!(planned.action, Action::Crash { target: Target::Node(NodeId(id)), .. } if id == node)
+    matches!(planned.action, Action::Fault { target: Target::Machine(id), fault: Fault::Crash(_), .. } if id == node)
 }
 
 #[test]
@@ -60,7 +57,7 @@ fn exactly_the_two_actions_are_left_that_it_takes() {
 fn what_does_not_matter_goes() {
     let shrunk = shrink_while(&plan(50), 10_000, |_| true).plan;
     assert_eq!(shrunk.actions, []);
-    assert_eq!((shrunk.voters, shrunk.learners, shrunk.spares), (1, 0, 0));
+    assert_eq!((shrunk.voters, shrunk.spares), (1, 0));
     assert_eq!((shrunk.clients.count, shrunk.clients.requests, shrunk.clients.lost), (0, 0, 0));
     assert_eq!(shrunk.fault_phase, Duration::ZERO);
     assert_eq!(shrunk.network, NetworkConditions::fair());
@@ -90,19 +87,21 @@ fn what_matters_stays_and_is_as_small_as_it_may_be() {
 #[test]
 fn times_become_round() {
     let shrunk = shrink_while(&plan(20), 10_000, |plan| {
-        let Some(Planned { at, action: Action::Crash { down, .. }, .. }) = plan.actions.first() else {
+        let Some(Planned { at, action: Action::Fault { fault: Fault::Crash(_), lasts: down, .. }, .. }) =
+            plan.actions.first()
+        else {
             return false;
         };
         *at >= Duration::from_micros(250_700) && *down >= Duration::from_millis(1_050)
     });
     let Planned { at, action, .. } = &shrunk.plan.actions[0];
-    let Action::Crash { power, down, .. } = action else { panic!("{action:?}") };
+    let Action::Fault { fault: Fault::Crash(power), lasts: down, .. } = action else { panic!("{action:?}") };
     assert_eq!((*at, *down), (Duration::from_millis(251), Duration::from_millis(1_200)));
     assert_eq!(*power, PowerLoss::None);
 }
 
 #[test]
-fn a_storm_ends_with_the_violation() {
+fn the_fault_phase_ends_with_the_violation() {
     let at = Duration::from_millis(10_500);
     let mut plans = Vec::new();
     shrink(plan(400), broken("artificial", at), 1, |plan| {

@@ -5,82 +5,101 @@
 
 mod html;
 mod record;
-mod script;
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use html::html;
 pub use record::{Fate, Record, What};
-pub use script::script;
 
-use crate::tla::Journal;
-pub use crate::tla::TlaEvents;
-use quorate::NodeId;
+use quorate::{Envelope, GroupId, LogIndex, NodeId};
 
 /// What has happened, in order.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
     records: Option<Vec<Record>>,
-    /// What the nodes of the first group do, for TLC.
-    journal: Journal,
-    /// The group of the next records.
-    group: usize,
+    /// The numbers of the messages that have not arrived, by their groups and their texts.
+    in_flight: BTreeMap<(GroupId, String), Vec<u64>>,
+    durable: BTreeMap<(GroupId, NodeId), LogIndex>,
 }
 
 impl Trace {
     /// Creates an empty trace. `keeps_records` says whether records are kept.
     #[must_use]
     pub fn new(keeps_records: bool) -> Self {
-        Self { hash: 0, records: keeps_records.then(Vec::new), journal: Journal::default(), group: 0 }
+        Self { records: keeps_records.then(Vec::new), ..Self::default() }
     }
 
-    /// Sets the group of the next records.
-    pub(crate) fn select_group(&mut self, group: usize) {
-        self.group = group;
-    }
-
-    /// Adds a record.
+    /// Adds a record about the main group, or about all groups.
     pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: What) {
+        self.record_in(at, GroupId::MAIN, node, what);
+    }
+
+    pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
         let nanoseconds = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
-        let group = (self.group as u64).rotate_left(40);
-        self.fold(nanoseconds ^ group ^ node.map_or(0, |node| node.0).rotate_left(48));
+        self.fold(
+            nanoseconds ^ u64::from(group.0).rotate_left(40) ^ node.map_or(0, |node| node.0).rotate_left(48),
+        );
         self.fold(what.fingerprint());
-        if let Some(records) = &mut self.records {
-            records.push(Record { at, group: self.group, node, what });
-        }
+        self.push(at, group, node, what);
     }
 
     /// Adds a record that is not part of the hash, because it is only created if records are kept.
     pub(crate) fn annotate(&mut self, at: Duration, what: What) {
+        self.push(at, GroupId::MAIN, None, what);
+    }
+
+    fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
         if let Some(records) = &mut self.records {
-            records.push(Record { at, group: self.group, node: None, what });
+            records.push(Record { at, group: group.0 as usize, node, what });
         }
     }
 
-    /// Inserts such records at their times.
-    pub(crate) fn merge(&mut self, more: Vec<Record>) {
-        if let Some(records) = &mut self.records {
-            records.extend(more);
-            records.sort_by_key(|record| record.at);
+    /// Records that a node has given a message to its transport.
+    pub(crate) fn on_sent(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
+        if self.keeps_records() {
+            let (number, text) = (self.records().len() as u64, envelope.to_string());
+            self.in_flight.entry((group, text.clone())).or_default().push(number);
+            self.push(at, group, Some(envelope.from), What::Sent { number, to: envelope.to, text });
         }
+    }
+
+    /// Records that a node has received a message. Of several equal ones, it is taken for the latest.
+    pub(crate) fn on_received(&mut self, at: Duration, group: GroupId, envelope: &Envelope) {
+        if self.keeps_records()
+            && let Some(number) = self.in_flight.get_mut(&(group, envelope.to_string())).and_then(Vec::pop)
+        {
+            self.push(at, group, Some(envelope.to), What::Ended { number, fate: Fate::Arrived });
+        }
+    }
+
+    pub(crate) fn on_durable(&mut self, at: Duration, group: GroupId, node: NodeId, index: LogIndex) {
+        if self.durable.insert((group, node), index) != Some(index) {
+            self.push(at, group, Some(node), What::Durable(index));
+        }
+    }
+
+    /// Records each message that has not arrived as lost, at the time when it was sent.
+    pub(crate) fn finish(&mut self) {
+        let (lost, Some(records)) = (std::mem::take(&mut self.in_flight), &mut self.records) else { return };
+        for number in lost.into_values().flatten() {
+            let sent = usize::try_from(number).ok().and_then(|position| records.get(position));
+            if let Some(&Record { at, group, what: What::Sent { to, .. }, .. }) = sent {
+                records.push(Record {
+                    at,
+                    group,
+                    node: Some(to),
+                    what: What::Ended { number, fate: Fate::Lost },
+                });
+            }
+        }
+        records.sort_by_key(|record| record.at);
     }
 
     /// Returns whether records are kept. If not, there is no need to create their texts.
     #[must_use]
     pub fn keeps_records(&self) -> bool {
         self.records.is_some()
-    }
-
-    /// Returns the journal for the nodes of the current group, if it is to be written.
-    pub(crate) fn journal(&self) -> Option<&Journal> {
-        (self.keeps_records() && self.group == 0).then_some(&self.journal)
-    }
-
-    /// Returns what the nodes of the first group have done, for the model checker TLC, if records were kept.
-    #[must_use]
-    pub fn tla_events(&self) -> TlaEvents {
-        self.journal.events()
     }
 
     /// Adds a word to the hash.

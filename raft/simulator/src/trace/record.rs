@@ -9,7 +9,7 @@ use quorate::{LogIndex, NodeId, StateRole, Term};
 pub struct Record {
     /// The time since the beginning.
     pub at: Duration,
-    /// The group, counted from 0.
+    /// The id of the group.
     pub group: usize,
     /// The node, or `None` if this concerns the whole cluster.
     pub node: Option<NodeId>,
@@ -23,14 +23,11 @@ pub struct Record {
 pub enum What {
     /// The node has sent a message.
     Sent {
-        /// The number of the message. A copy of a message has its own number. The arrival or loss is recorded with the
-        /// same number.
+        /// The number of the message. Its arrival or loss is recorded with the same number.
         number: u64,
         /// The receiver.
         to: NodeId,
-        /// A checksum of its bytes.
-        checksum: u32,
-        /// The message as text, or an empty string if records are not kept.
+        /// The message as text.
         text: String,
     },
     /// A message has arrived, or was lost.
@@ -55,7 +52,7 @@ pub enum What {
     Applied(LogIndex),
     /// Entries have become durable.
     Durable(LogIndex),
-    /// A snapshot has come into force: the node's own, or one from its leader.
+    /// It has received a snapshot from its leader.
     Snapshot(LogIndex),
     /// Its process was started.
     Started,
@@ -63,8 +60,6 @@ pub enum What {
     Stopped(String),
     /// It was paused, or continues.
     Paused(bool),
-    /// It has quiesced, or woken up: see `docs/quiescence.md`.
-    Quiesced(bool),
     /// A client has sent a request, or has learned its outcome.
     Client {
         /// The client.
@@ -84,20 +79,8 @@ pub enum What {
 pub enum Fate {
     /// It has arrived.
     Arrived,
-    /// The network has lost it.
+    /// The receiver's core has never got it.
     Lost,
-    /// The link was cut.
-    Cut,
-    /// It was corrupted, or its connection was closed because another message was corrupted.
-    Damaged,
-    /// The receiver was not running.
-    Down,
-    /// The receiver does not trust the sender, because one of them has another disk than before.
-    Refused,
-    /// The receiver's queue was full.
-    Dropped,
-    /// It was a snapshot, and was replaced by a newer one.
-    Superseded,
 }
 
 impl What {
@@ -105,9 +88,7 @@ impl What {
     pub(super) fn fingerprint(&self) -> u64 {
         let text = |text: &str| u64::from(crc32fast::hash(text.as_bytes()));
         let (kind, value) = match self {
-            Self::Sent { number, to, checksum, .. } => {
-                (1, number.rotate_left(40) ^ to.0.rotate_left(32) ^ u64::from(*checksum))
-            }
+            Self::Sent { number, .. } => (1, *number),
             Self::Ended { number, fate } => (2, number.rotate_left(8) ^ *fate as u64),
             Self::Role { term, role, leader } => {
                 (3, term.0.rotate_left(24) ^ leader.map_or(0, |leader| leader.0 << 8) ^ *role as u64)
@@ -123,7 +104,6 @@ impl What {
             Self::Client { client, .. } => (11, *client as u64),
             Self::Action(words) => (12, text(words)),
             Self::Violation(words) => (13, text(words)),
-            Self::Quiesced(is_quiesced) => (14, u64::from(*is_quiesced)),
         };
         value.rotate_left(4) ^ kind
     }
@@ -148,7 +128,7 @@ impl fmt::Display for What {
         match self {
             Self::Sent { number, text, .. } => write!(f, "send #{number} {text}"),
             Self::Ended { number, fate: Fate::Arrived } => write!(f, "receive #{number}"),
-            Self::Ended { number, fate } => write!(f, "lose #{number}: {}", fate.words()),
+            Self::Ended { number, fate: Fate::Lost } => write!(f, "lose #{number}"),
             Self::Role { term, role, leader: Some(leader) } => write!(f, "{role} in {term}, {leader} leads"),
             Self::Role { term, role, leader: None } => write!(f, "{role} in {term}, no leader"),
             Self::Committed(index) => write!(f, "committed {index}"),
@@ -159,8 +139,6 @@ impl fmt::Display for What {
             Self::Stopped(why) => write!(f, "stopped: {why}"),
             Self::Paused(true) => f.write_str("stands still"),
             Self::Paused(false) => f.write_str("goes on"),
-            Self::Quiesced(true) => f.write_str("quiesces"),
-            Self::Quiesced(false) => f.write_str("wakes up"),
             Self::Client { client, text } => write!(f, "client {client}: {text}"),
             Self::Action(words) => f.write_str(words),
             Self::Violation(words) => write!(f, "VIOLATION: {words}"),
@@ -172,13 +150,7 @@ impl Fate {
     pub(super) const fn words(self) -> &'static str {
         match self {
             Self::Arrived => "arrived",
-            Self::Lost => "lost by the network",
-            Self::Cut => "the link is cut",
-            Self::Damaged => "damaged on its way",
-            Self::Down => "the receiver is down",
-            Self::Refused => "another disk than before",
-            Self::Dropped => "the receiver's queue is full",
-            Self::Superseded => "a newer snapshot is sent",
+            Self::Lost => "lost",
         }
     }
 }

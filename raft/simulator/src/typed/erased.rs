@@ -14,7 +14,7 @@ use super::{
     database::{self, OpenDatabase},
     extreme,
 };
-use crate::{AnyWorkload, Leadership, Random, Report, plan::Plan, servers, simulation::fail};
+use crate::{Leadership, Random, simulation::fail};
 
 /// The maximum number of characters of a command or a reply in a trace.
 const TEXT_MAX: usize = 200;
@@ -121,12 +121,13 @@ pub(crate) struct Earlier {
     pub(crate) decode: fn(&[u8]) -> Result<(), EncodingError>,
 }
 
-impl AnyWorkload for Typed {
-    fn execute(self, plan: Plan, keeps_records: bool) -> Report {
-        let named = (1..=plan.groups.len()).map_while(|group| Some(self.0.for_another_group(group)?.0));
-        let mut workloads: Vec<_> = named.collect();
+impl Typed {
+    /// Returns this workload, followed by those for up to `named` further groups.
+    pub(crate) fn for_groups(self, named: usize) -> Vec<Box<dyn AnyTypedWorkload>> {
+        let mut workloads: Vec<_> =
+            (1..=named).map_while(|group| Some(self.0.for_another_group(group)?.0)).collect();
         workloads.insert(0, self.0);
-        servers::run(plan, workloads, keeps_records)
+        workloads
     }
 }
 

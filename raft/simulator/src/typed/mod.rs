@@ -69,12 +69,12 @@ mod tests;
 use std::time::Duration;
 
 use quorate::{
-    NodeId,
+    FencingToken, NodeId,
     runtime::Consistency,
     typed::{CallError, State},
 };
 
-use super::{random::Random, workload::Leadership};
+use super::random::Random;
 pub(crate) use database::{AnyDatabase, AnyView};
 pub(crate) use erased::{AnyState, AnyTypedWorkload, Ended, Initial};
 pub use erased::{Typed, on_disk, typed};
@@ -180,4 +180,19 @@ pub struct Done<R: State> {
     /// The result, like that of [`Group::call`](quorate::Group::call). After [`CallError::TimedOut`], the command may
     /// still take effect.
     pub result: Result<R::Reply, CallError>,
+}
+
+/// What a thread sees that waits for leadership on a node.
+///
+/// The thread of each node first sees `Started`, then `Held` any number of times, and finally `Ended`. The guards of
+/// two nodes do not overlap, unless a clock is faulty. To simulate a thread that is suspended in the middle of a write,
+/// let the workload finish the write later without checking the guard again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Leadership {
+    /// The node holds a guard with this token from now on.
+    Started(FencingToken),
+    /// The guard is still held, so the thread may do its next step. This is reported about every 20 ms.
+    Held(FencingToken),
+    /// The guard has ended, or the node's process has ended together with the thread.
+    Ended(FencingToken),
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::{
     Count, Faults, Simulation,
-    plan::{Action, Planned, Profile},
+    plan::{Action, AdminOp, Fault, Planned, Profile, Target, Via},
     run,
 };
 
@@ -120,7 +120,7 @@ fn commands_that_take_effect_twice_are_noticed() {
 
 #[test]
 fn a_state_runs_with_the_plans_of_all_profiles() {
-    for profile in Profile::ALL.iter().chain(Profile::SERVERS) {
+    for profile in Profile::ALL {
         // Only the first actions of the plan happen, and they follow each other closely.
         let mut plan = short(Simulation::new(1).profile(*profile).nodes(3), 1_000).to_plan();
         plan.actions.truncate(4);
@@ -137,8 +137,12 @@ fn a_follower_adds_a_server_although_proposals_are_not_to_be_forwarded() {
     let mut plan = short(Simulation::new(1).faults(Faults::none()), 1).to_plan();
     plan.nodes.forward_proposals = false;
     // The operators choose any server for each operation.
-    let add =
-        |number: u32| Planned::new(number * Duration::from_millis(100), Action::AddVoter { node: NodeId(9) });
+    let add = |number: u32| {
+        Planned::new(
+            number * Duration::from_millis(100),
+            Action::Admin { op: AdminOp::Add, via: Via::Server, interrupt: Duration::ZERO },
+        )
+    };
     plan.actions = (1..=3).map(add).collect();
     let report = run(plan, typed(Counting::default()), false);
     assert_eq!(report.violation, None);

@@ -20,23 +20,24 @@ fn j2_vote_that_was_not_written_is_not_given() {
 }
 
 fn vote_fails(operation: Operation, seed: u64) {
-    let mut node = WholeNode::new(seed);
-    node.work().unwrap();
-    node.files.fail_next(operation, Fault::Broken);
-    node.hear(2, 5, vote_request());
-    assert!(matches!(node.work(), Err(StopReason::Storage(_))));
-    assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
-
-    node.cut_power(Unsynced::Random);
-    node.start_anew();
-    // The disk may have kept the vote or not. In either case, only one of the two candidates gets it.
-    for candidate in [3, 2] {
-        node.hear(candidate, 5, vote_request());
+    WholeNode::run(seed, |node| {
         node.work().unwrap();
-    }
-    let said = node.take_sent();
-    let granted = said.iter().filter(|line| line.ends_with("granted=true")).count();
-    assert_eq!((said.len(), granted), (2, 1), "{operation:?}, seed {seed}: {said:?}");
+        node.files.fail_next(operation, Fault::Broken);
+        node.hear(2, 5, vote_request());
+        assert!(matches!(node.work(), Err(StopReason::Storage(_))));
+        assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
+
+        node.cut_power(Unsynced::Random);
+        node.start_anew();
+        // The disk may have kept the vote or not. In either case, only one of the two candidates gets it.
+        for candidate in [3, 2] {
+            node.hear(candidate, 5, vote_request());
+            node.work().unwrap();
+        }
+        let said = node.take_sent();
+        let granted = said.iter().filter(|line| line.ends_with("granted=true")).count();
+        assert_eq!((said.len(), granted), (2, 1), "{operation:?}, seed {seed}: {said:?}");
+    });
 }
 
 /// In another implementation, entries that a new leader had replaced were still in a cache or in the queue of writes.
@@ -44,30 +45,30 @@ fn vote_fails(operation: Operation, seed: u64) {
 #[test]
 fn j11_replaced_entries_do_not_come_back() {
     for seed in 0..8 {
-        let mut node = WholeNode::new(seed);
-        node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 4));
-        node.work().unwrap();
-        // Both writes are in the queue when the disk fails.
-        let replacement = append(EntryId::new(1, 4), run_after(4, &[2; 3]), 4);
-        node.hear(2, 1, append(EntryId::new(1, 4), run_after(4, &[1; 3]), 4));
-        node.handle_ready().unwrap();
-        node.hear(3, 2, replacement.clone());
-        node.files.fail_next(Operation::SyncData, Fault::Broken);
-        assert!(node.write().is_err());
+        WholeNode::run(seed, |node| {
+            node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 4));
+            node.work().unwrap();
+            // Both writes are in the queue when the disk fails.
+            let replacement = append(EntryId::new(1, 4), run_after(4, &[2; 3]), 4);
+            node.hear(2, 1, append(EntryId::new(1, 4), run_after(4, &[1; 3]), 4));
+            node.hear(3, 2, replacement.clone());
+            node.files.fail_next(Operation::SyncData, Fault::Broken);
+            assert!(node.work().is_err());
 
-        node.cut_power(Unsynced::Random);
-        let texts = node.start_anew();
-        node.hear(3, 2, replacement);
-        node.hear(3, 2, append(EntryId::new(2, 7), Entries::EMPTY, 7));
-        node.work().unwrap();
-        let expected = ["1@1", "2@1", "3@1", "4@1", "5@2", "6@2", "7@2"];
-        assert_eq!(texts.lines(), expected, "seed {seed}");
-        // The disk must have the same entries.
-        node.cut_power(Unsynced::Lost);
-        let texts = node.start_anew();
-        node.hear(3, 2, append(EntryId::new(2, 7), Entries::EMPTY, 7));
-        node.work().unwrap();
-        assert_eq!(texts.lines(), expected, "seed {seed}");
+            node.cut_power(Unsynced::Random);
+            let texts = node.start_anew();
+            node.hear(3, 2, replacement);
+            node.hear(3, 2, append(EntryId::new(2, 7), Entries::EMPTY, 7));
+            node.work().unwrap();
+            let expected = ["1@1", "2@1", "3@1", "4@1", "5@2", "6@2", "7@2"];
+            assert_eq!(texts.lines(), expected, "seed {seed}");
+            // The disk must have the same entries.
+            node.cut_power(Unsynced::Lost);
+            let texts = node.start_anew();
+            node.hear(3, 2, append(EntryId::new(2, 7), Entries::EMPTY, 7));
+            node.work().unwrap();
+            assert_eq!(texts.lines(), expected, "seed {seed}");
+        });
     }
 }
 
@@ -76,23 +77,24 @@ fn j11_replaced_entries_do_not_come_back() {
 #[test]
 fn j12_sync_that_succeeds_after_a_failure_proves_nothing() {
     for seed in 0..8 {
-        let mut node = WholeNode::new(seed);
-        node.work().unwrap();
-        node.files.fail_next(Operation::SyncData, Fault::Broken);
-        node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 0));
-        assert!(matches!(node.work(), Err(StopReason::Storage(_))));
-        // The next sync would report success.
-        node.hear(2, 1, append(EntryId::new(1, 3), run_after(3, &[1]), 0));
-        assert!(matches!(node.work(), Err(StopReason::Storage(_))));
-        assert_eq!(node.take_sent(), [] as [&str; 0], "seed {seed}");
+        WholeNode::run(seed, |node| {
+            node.work().unwrap();
+            node.files.fail_next(Operation::SyncData, Fault::Broken);
+            node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 0));
+            assert!(matches!(node.work(), Err(StopReason::Storage(_))));
+            // The next sync would report success.
+            node.hear(2, 1, append(EntryId::new(1, 3), run_after(3, &[1]), 0));
+            assert!(matches!(node.work(), Err(StopReason::Storage(_))));
+            assert_eq!(node.take_sent(), [] as [&str; 0], "seed {seed}");
 
-        node.cut_power(Unsynced::Lost);
-        node.start_anew();
-        node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 0));
-        node.work().unwrap();
-        assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
-        node.cut_power(Unsynced::Lost);
-        node.start_anew();
-        assert_eq!(node.driver().status().core.last_index, LogIndex(4), "seed {seed}");
+            node.cut_power(Unsynced::Lost);
+            node.start_anew();
+            node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 4]), 0));
+            node.work().unwrap();
+            assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
+            node.cut_power(Unsynced::Lost);
+            node.start_anew();
+            assert_eq!(node.status().core.last_index, LogIndex(4), "seed {seed}");
+        });
     }
 }

@@ -1,5 +1,4 @@
-//! Bugs of other implementations of Raft, repeated with whole nodes: with the runtime's driver, the log on disk and a
-//! state machine.
+//! Bugs of other implementations of Raft, repeated with whole nodes: with the runtime, the log on disk and a state machine.
 //!
 //! Bugs that only concern the core are in its own suite with the same name. That suite also explains the names of the
 //! tests.

@@ -159,23 +159,23 @@ fn j22_members_are_not_those_of_the_first_start() {
         Proposal { kind: EntryKind::ConfChange, ..Proposal::command(data) }.into_entry(EntryId::new(1, index))
     };
     let entries = Entries::try_from(steps.into_iter().zip(1..).map(entry).collect::<Vec<_>>()).unwrap();
-    let mut node = WholeNode::new(1);
-    let previous = EntryId::ZERO;
-    node.hear(2, 1, Message::AppendRequest { previous, entries, commit: LogIndex(4) });
-    node.work().unwrap();
-    for initial_members in [&[1, 2, 3][..], &[1]] {
-        node.cut_power(Unsynced::Lost);
-        node.start(initial_members, &Texts::default()).unwrap();
-        node.take_sent();
-        for _ in 0..10 * ELECTION {
-            node.driver().on_tick();
-            node.work().unwrap();
-            assert_ne!(node.driver().status().core.role, StateRole::Leader);
+    WholeNode::run(1, |node| {
+        let previous = EntryId::ZERO;
+        node.hear(2, 1, Message::AppendRequest { previous, entries, commit: LogIndex(4) });
+        node.work().unwrap();
+        for initial_members in [&[1, 2, 3][..], &[1]] {
+            node.cut_power(Unsynced::Lost);
+            node.start(initial_members, &Texts::default()).unwrap();
+            node.take_sent();
+            for _ in 0..10 * ELECTION {
+                node.work().unwrap();
+                assert_ne!(node.status().core.role, StateRole::Leader);
+            }
+            assert_eq!(node.status().core.membership.to_string(), "voters=[n1 n4 n5]");
+            let said = node.take_sent();
+            let asked = |who: &str| said.iter().filter(|line| line.contains(who)).count();
+            assert!(asked("→ n4 PreVoteRequest") > 3 && asked("→ n5 PreVoteRequest") > 3, "{said:?}");
+            assert_eq!(asked("→ n2") + asked("→ n3"), 0, "{said:?}");
         }
-        assert_eq!(node.driver().status().core.membership.to_string(), "voters=[n1 n4 n5]");
-        let said = node.take_sent();
-        let asked = |who: &str| said.iter().filter(|line| line.contains(who)).count();
-        assert!(asked("→ n4 PreVoteRequest") > 3 && asked("→ n5 PreVoteRequest") > 3, "{said:?}");
-        assert_eq!(asked("→ n2") + asked("→ n3"), 0, "{said:?}");
-    }
+    });
 }

@@ -3,14 +3,11 @@
 use bytes::Bytes;
 use harness::{log_of, run_after};
 use quorate::{
-    Config, EntryId, HardState, LogIndex, MemStorage, Membership, NodeId, Options, Snapshot, Storage as _,
-    StorageWriter as _, Term,
-    internals::Driver,
+    EntryId, HardState, LogIndex, MemStorage, Membership, NodeId, Snapshot, Storage as _, StorageWriter as _,
+    Term,
     runtime::{StartError, StopReason},
 };
 use quorate_simulator::disk::{Fault, Operation, Unsynced};
-
-use slog::{Discard, Logger, o};
 
 use crate::whole_node::{Texts, WholeNode, append, snapshot};
 
@@ -18,67 +15,73 @@ use crate::whole_node::{Texts, WholeNode, append, snapshot};
 /// it. The node assumed that its state was that of the snapshot.
 #[test]
 fn j15_power_fails_between_storing_and_restoring() {
-    let mut node = WholeNode::new(1);
-    // The state machine keeps its state on its own disk.
-    let texts = Texts::default();
-    node.start(&[1, 2, 3], &texts).unwrap();
-    node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 3));
-    node.work().unwrap();
-    node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
-    node.write().unwrap();
-    assert_eq!(node.take_sent().last().unwrap(), "n1@1 → n2 AppendAccepted matched=10");
-    assert_eq!(texts.lines(), ["1@1", "2@1", "3@1"], "it was not restored yet");
+    WholeNode::run(1, |node| {
+        // The state machine keeps its state on its own disk.
+        let texts = Texts::default();
+        node.start(&[1, 2, 3], &texts).unwrap();
+        node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 3]), 3));
+        node.work().unwrap();
+        // That disk gets nothing of what follows.
+        let texts = texts.copy();
+        node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
+        node.work().unwrap();
+        assert_eq!(node.take_sent().last().unwrap(), "n1@1 → n2 AppendAccepted matched=10");
+        assert_eq!(texts.lines(), ["1@1", "2@1", "3@1"], "it was not restored yet");
 
-    node.cut_power(Unsynced::Lost);
-    node.start(&[1, 2, 3], &texts).unwrap();
-    assert_eq!(texts.lines(), ["all", "of", "it"]);
-    node.hear(2, 1, append(EntryId::new(1, 10), run_after(10, &[1]), 11));
-    node.work().unwrap();
-    assert_eq!(texts.lines(), ["all", "of", "it", "11@1"]);
+        node.cut_power(Unsynced::Lost);
+        node.start(&[1, 2, 3], &texts).unwrap();
+        assert_eq!(texts.lines(), ["all", "of", "it"]);
+        node.hear(2, 1, append(EntryId::new(1, 10), run_after(10, &[1]), 11));
+        node.work().unwrap();
+        assert_eq!(texts.lines(), ["all", "of", "it", "11@1"]);
+    });
 }
 
 /// In another implementation, a snapshot counted as installed although its installation had failed. The leader
 /// continued after it, or the node continued with an incomplete state.
 #[test]
 fn j16_state_machine_fails_to_restore() {
-    let mut node = WholeNode::new(1);
-    let texts = Texts::default();
-    node.start(&[1, 2, 3], &texts).unwrap();
-    texts.fail_next_restore();
-    node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
-    assert!(matches!(node.work(), Err(StopReason::Restore(_))));
-    assert_eq!(texts.lines(), ["all"], "this is half a state");
-    // The process cannot do anything with this state, and neither can the next one.
-    node.hear(2, 1, append(EntryId::new(1, 10), run_after(10, &[1]), 11));
-    assert!(matches!(node.work(), Err(StopReason::Restore(_))));
-    node.cut_power(Unsynced::Lost);
-    texts.fail_next_restore();
-    assert!(matches!(node.start(&[1, 2, 3], &texts), Err(StartError::Restore(_))));
-    node.start(&[1, 2, 3], &texts).unwrap();
-    assert_eq!(
-        texts.lines(),
-        ["all", "of", "it"],
-        "the snapshot was durable, so the leader need not send it again"
-    );
+    WholeNode::run(1, |node| {
+        let texts = Texts::default();
+        node.start(&[1, 2, 3], &texts).unwrap();
+        texts.fail_next_restore();
+        node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
+        assert!(matches!(node.work(), Err(StopReason::Restore(_))));
+        assert_eq!(texts.lines(), ["all"], "this is half a state");
+        // The process cannot do anything with this state, and neither can the next one.
+        node.hear(2, 1, append(EntryId::new(1, 10), run_after(10, &[1]), 11));
+        assert!(matches!(node.work(), Err(StopReason::Restore(_))));
+        assert_eq!(texts.lines(), ["all"]);
+        node.cut_power(Unsynced::Lost);
+        texts.fail_next_restore();
+        assert!(matches!(node.start(&[1, 2, 3], &texts), Err(StartError::Restore(_))));
+        node.start(&[1, 2, 3], &texts).unwrap();
+        assert_eq!(
+            texts.lines(),
+            ["all", "of", "it"],
+            "the snapshot was durable, so the leader need not send it again"
+        );
+    });
 }
 
 /// In another implementation, a snapshot was acknowledged although it could not be written to the disk.
 #[test]
 fn j16_disk_fails_to_store_the_snapshot() {
     for operation in [Operation::Write, Operation::SyncData, Operation::SyncAll] {
-        let mut node = WholeNode::new(1);
-        node.work().unwrap();
-        node.files.fail_next(operation, Fault::Broken);
-        node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
-        assert!(matches!(node.work(), Err(StopReason::Storage(_))), "{operation:?}");
-        assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
-        node.cut_power(Unsynced::Lost);
-        // The disk may have all of it in spite of the failure. In either case, the leader sends it again.
-        let texts = node.start_anew();
-        node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
-        node.work().unwrap();
-        assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=10"]);
-        assert_eq!(texts.lines(), ["all", "of", "it"]);
+        WholeNode::run(1, |node| {
+            node.work().unwrap();
+            node.files.fail_next(operation, Fault::Broken);
+            node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
+            assert!(matches!(node.work(), Err(StopReason::Storage(_))), "{operation:?}");
+            assert_eq!(node.take_sent(), [] as [&str; 0], "{operation:?}");
+            node.cut_power(Unsynced::Lost);
+            // The disk may have all of it in spite of the failure. In either case, the leader sends it again.
+            let texts = node.start_anew();
+            node.hear(2, 1, snapshot(1, 10, &["all", "of", "it"]));
+            node.work().unwrap();
+            assert_eq!(node.take_sent(), ["n1@1 → n2 AppendAccepted matched=10"]);
+            assert_eq!(texts.lines(), ["all", "of", "it"]);
+        });
     }
 }
 
@@ -86,20 +89,21 @@ fn j16_disk_fails_to_store_the_snapshot() {
 /// after the snapshot, and the snapshot was sent again for ever.
 #[test]
 fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
-    let mut node = WholeNode::new(1);
-    node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 12]), 0));
-    node.work().unwrap();
-    node.hear(3, 2, snapshot(2, 10, &["of term 2"]));
-    node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2]), 0));
-    node.work().unwrap();
-    assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=11");
-    // The old entry does not come back after a restart either.
-    node.cut_power(Unsynced::Lost);
-    let texts = node.start_anew();
-    node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2, 2]), 12));
-    node.work().unwrap();
-    assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=12");
-    assert_eq!(texts.lines(), ["of term 2", "11@2", "12@2"]);
+    WholeNode::run(1, |node| {
+        node.hear(2, 1, append(EntryId::ZERO, run_after(0, &[1; 12]), 0));
+        node.work().unwrap();
+        node.hear(3, 2, snapshot(2, 10, &["of term 2"]));
+        node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2]), 0));
+        node.work().unwrap();
+        assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=11");
+        // The old entry does not come back after a restart either.
+        node.cut_power(Unsynced::Lost);
+        let texts = node.start_anew();
+        node.hear(3, 2, append(EntryId::new(2, 10), run_after(10, &[2, 2]), 12));
+        node.work().unwrap();
+        assert_eq!(node.take_sent().last().unwrap(), "n1@2 → n3 AppendAccepted matched=12");
+        assert_eq!(texts.lines(), ["of term 2", "11@2", "12@2"]);
+    });
 }
 
 /// If a bit of its snapshot has flipped, the node does not start without the snapshot, and changes nothing.
@@ -114,14 +118,13 @@ fn c21_damaged_snapshot_is_no_empty_one() {
         disk.compact(Snapshot { last: EntryId::new(1, 2), membership, data }, 0).unwrap();
         disk
     };
-    let start = |disk: &MemStorage| {
-        let (config, logger) = (Config::new(NodeId(1), 1), Logger::root(Discard, o!()));
-        Driver::open(config, Options::default(), Texts::default(), disk.clone(), logger).map(|_| ())
-    };
-    assert!(start(&disk_with(b"2\nsound")).is_ok());
-    let damaged = b"2\nso\xf5nd";
-    let disk = disk_with(damaged);
-    assert!(matches!(start(&disk), Err(StartError::Restore(_))));
-    assert_eq!(disk.snapshot().unwrap().unwrap().data, Bytes::from_static(damaged).into());
-    assert_eq!(disk.last_index().unwrap(), LogIndex(3));
+    WholeNode::run(1, |node| {
+        let mut start = |disk: &MemStorage| node.start_on(disk.clone(), &Texts::default());
+        assert!(start(&disk_with(b"2\nsound")).is_ok());
+        let damaged = b"2\nso\xf5nd";
+        let disk = disk_with(damaged);
+        assert!(matches!(start(&disk), Err(StartError::Restore(_))));
+        assert_eq!(disk.snapshot().unwrap().unwrap().data, Bytes::from_static(damaged).into());
+        assert_eq!(disk.last_index().unwrap(), LogIndex(3));
+    });
 }

@@ -1,5 +1,4 @@
-//! Node 1 as in production, except for its threads, its clock and its network: the driver, the log on a simulated disk,
-//! and a state machine.
+//! A real node with its log on a simulated disk, in simulated time. The test plays the other nodes.
 
 use std::{
     io::{self, Read},
@@ -9,12 +8,15 @@ use std::{
 use bytes::Bytes;
 use harness::envelope;
 use quorate::{
-    Config, DiskLog, DiskOptions, DiskStorage, Entries, EntryId, Envelope, GroupId, LogIndex, Membership,
-    Message, NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine,
-    internals::{Applier, Driver, Overrides, Writer},
-    runtime::{StartError, StopReason},
+    Config, DiskLog, DiskOptions, Entries, EntryId, Envelope, GroupId, LogIndex, Membership, Message, Node,
+    NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine, StorageWriter, Transport,
+    internals::Overrides,
+    runtime::{NodeStatus, StartError, StopReason},
 };
-use quorate_simulator::disk::{SimulatedFileSystem, Unsynced};
+use quorate_simulator::{
+    disk::{SimulatedFileSystem, Unsynced},
+    os,
+};
 use slog::{Discard, Logger, o};
 
 /// Texts in the order in which they were applied. Clones share them, like two processes that use the same disk one
@@ -22,7 +24,7 @@ use slog::{Discard, Logger, o};
 #[derive(Clone, Default)]
 pub(crate) struct Texts(Arc<Mutex<State>>);
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct State {
     texts: Vec<String>,
     /// The last index that the texts contain.
@@ -38,6 +40,11 @@ impl Texts {
 
     pub(crate) fn lines(&self) -> Vec<String> {
         self.state().texts.clone()
+    }
+
+    /// Returns a copy that later changes do not affect.
+    pub(crate) fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
     pub(crate) fn fail_next_restore(&self) {
@@ -87,34 +94,39 @@ impl StateMachine for Texts {
     }
 }
 
-/// A running process.
-struct Process {
-    driver: Driver,
-    writer: Writer<DiskStorage>,
-    applier: Applier<Texts>,
+/// A transport that only records the messages.
+#[derive(Clone, Default)]
+struct Sent(Arc<Mutex<Vec<Envelope>>>);
+
+impl Transport for Sent {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        self.0.lock().unwrap().append(messages);
+    }
 }
 
 /// Node 1, with a disk that survives its processes.
 pub(crate) struct WholeNode {
     pub(crate) files: SimulatedFileSystem,
-    process: Option<Process>,
-    /// The messages that the node has sent.
-    sent: Vec<Envelope>,
+    process: Option<Node<Texts>>,
+    sent: Sent,
 }
 
 impl WholeNode {
-    /// Creates one of three voters, with an empty disk and no texts.
-    pub(crate) fn new(seed: u64) -> Self {
-        let mut node = Self { files: SimulatedFileSystem::new(seed), process: None, sent: Vec::new() };
-        node.start(&[1, 2, 3], &Texts::default()).unwrap();
-        node
+    /// Runs `test` in a simulation with one of three voters, which has an empty disk and no texts.
+    pub(crate) fn run(seed: u64, test: impl FnOnce(&mut Self)) {
+        let outcome = os::run(os::Config::new(seed), |_| {
+            let mut node =
+                Self { files: SimulatedFileSystem::new(seed), process: None, sent: Sent::default() };
+            node.start_anew();
+            test(&mut node);
+        });
+        outcome.result.unwrap();
     }
 
     /// Starts the process with these `initial members` of the cluster and with `texts`.
     pub(crate) fn start(&mut self, initial_members: &[u64], texts: &Texts) -> Result<(), StartError> {
         // The earlier process has locked the directory.
         self.process = None;
-        let logger = || Logger::root(Discard, o!());
         let initial_members = Membership::of_voters(initial_members.iter().copied().map(NodeId));
         let (segment_bytes, file_system) = (DiskOptions::SEGMENT_BYTES_MIN, Arc::new(self.files.clone()));
         let log = DiskLog::open(
@@ -124,14 +136,24 @@ impl WholeNode {
                 file_system,
                 overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
             },
-            logger(),
+            Logger::root(Discard, o!()),
         );
         let storage = log.unwrap().group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
-        let mut config = Config::new(NodeId(1), 1);
-        config.applied = texts.state().applied;
-        let (driver, writer, applier) =
-            Driver::open(config, Options::default(), texts.clone(), storage, logger())?;
-        self.process = Some(Process { driver, writer, applier });
+        self.start_on(storage, texts)
+    }
+
+    /// Starts the process with another storage than the node's disk.
+    pub(crate) fn start_on(
+        &mut self,
+        storage: impl StorageWriter + 'static,
+        texts: &Texts,
+    ) -> Result<(), StartError> {
+        let config = Config { applied: texts.state().applied, ..Config::new(NodeId(1), 1) };
+        let mut options = Options::default();
+        // Each message then causes a write of its own.
+        options.overrides.max_messages_per_turn = 1;
+        let logger = Logger::root(Discard, o!());
+        self.process = Some(Node::start(config, options, texts.clone(), storage, self.sent.clone(), logger)?);
         Ok(())
     }
 
@@ -150,49 +172,24 @@ impl WholeNode {
         self.files.restart_with(unsynced);
     }
 
-    pub(crate) fn driver(&mut self) -> &mut Driver {
-        &mut self.process.as_mut().unwrap().driver
+    pub(crate) fn status(&self) -> NodeStatus {
+        self.process.as_ref().unwrap().handle().status()
     }
 
-    /// Passes a message from another node to this one, without handling the next `Ready`.
-    pub(crate) fn hear(&mut self, from: u64, term: u64, message: Message) {
-        self.driver().on_message(envelope(from, 1, term, message)).unwrap();
+    /// Puts a message from another node into the queue. The node processes it when the test lets it [work](Self::work).
+    pub(crate) fn hear(&self, from: u64, term: u64, message: Message) {
+        self.process.as_ref().unwrap().handle().deliver(envelope(from, 1, term, message));
     }
 
-    /// Creates the jobs for everything that the node wants done, and executes none of them.
-    pub(crate) fn handle_ready(&mut self) -> Result<(), StopReason> {
-        let driver = &mut self.process.as_mut().unwrap().driver;
-        while driver.has_work() {
-            driver.run(&mut self.sent)?;
-        }
-        Ok(())
-    }
-
-    /// Executes all writes, with one sync. Entries for the state machine have to wait.
-    pub(crate) fn write(&mut self) -> Result<(), StopReason> {
-        self.handle_ready()?;
-        let Process { driver, writer, .. } = self.process.as_mut().unwrap();
-        let written = writer.run(driver.take_write_jobs())?;
-        driver.on_written(written, &mut self.sent);
-        Ok(())
-    }
-
-    /// Does everything that the node wants done.
-    pub(crate) fn work(&mut self) -> Result<(), StopReason> {
-        loop {
-            self.write()?;
-            let Process { driver, applier, .. } = self.process.as_mut().unwrap();
-            let applied = applier.run(driver.take_apply_jobs())?;
-            driver.on_applied(applied);
-            if !driver.has_work() {
-                return Ok(());
-            }
-        }
+    /// Lets the node run for one tick. Returns an error if it has stopped.
+    pub(crate) fn work(&self) -> Result<(), StopReason> {
+        os::sleep(Options::default().tick);
+        self.process.as_ref().unwrap().handle().stop_reason().map_or(Ok(()), Err)
     }
 
     /// Returns what it has sent since the last call, with one line for each message.
-    pub(crate) fn take_sent(&mut self) -> Vec<String> {
-        self.sent.drain(..).map(|message| message.to_string()).collect()
+    pub(crate) fn take_sent(&self) -> Vec<String> {
+        self.sent.0.lock().unwrap().drain(..).map(|message| message.to_string()).collect()
     }
 }
 

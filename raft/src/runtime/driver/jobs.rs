@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// A job for the storage, from [`Driver::take_write_jobs`](super::Driver::take_write_jobs) to
-/// [`Writer::run`](super::writer::Writer::run).
+/// the [`Writer`](super::writer::Writer).
 #[derive(Debug)]
-pub enum WriteJob {
+pub(crate) enum WriteJob {
     /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. The other fields were taken out,
     /// except for the number and `must_sync`.
     Write(Box<Ready>),
@@ -50,10 +50,10 @@ impl WriteJob {
     }
 }
 
-/// The writer's report, from [`Writer::run`](super::writer::Writer::run) to
+/// The writer's report, from the [`Writer`](super::writer::Writer) to
 /// [`Driver::on_written`](super::Driver::on_written).
 #[derive(Debug, Default)]
-pub struct WriteReport {
+pub(crate) struct WriteReport {
     /// The number of the last `Ready` that was written. This one and all before it are durable.
     pub(crate) number: u64,
     pub(crate) readys: u64,
@@ -67,26 +67,9 @@ pub struct WriteReport {
     pub(crate) took: Duration,
 }
 
-impl WriteReport {
-    /// Returns how many `Ready`s were written.
-    pub fn readys(&self) -> u64 {
-        self.readys
-    }
-
-    /// Returns whether the storage is full.
-    pub fn is_full(&self) -> bool {
-        self.shortage.is_some()
-    }
-
-    /// Returns whether a snapshot was installed.
-    pub fn is_compacted(&self) -> bool {
-        matches!(self.compacted, Some(Ok(_)))
-    }
-}
-
 /// A job for the state machine, from [`Driver::take_apply_jobs`](super::Driver::take_apply_jobs) to
-/// [`Applier::run`](super::applier::Applier::run).
-pub enum ApplyJob {
+/// the [`Applier`](super::applier::Applier).
+pub(crate) enum ApplyJob {
     /// Apply committed entries, and pass the responses to the clients.
     Apply(CommittedEntries),
     /// Answer queries. Jobs are executed in order, and the entries that these queries must see were in earlier jobs.
@@ -110,7 +93,7 @@ pub enum ApplyJob {
 }
 
 /// The queries that a client has made together. Only the applier needs their type.
-pub struct Questions(Box<dyn Any + Send>);
+pub(crate) struct Questions(Box<dyn Any + Send>);
 
 /// The queries that a client has made together.
 pub(crate) enum TypedQuestions<Q> {
@@ -121,7 +104,7 @@ pub(crate) enum TypedQuestions<Q> {
 
 impl Questions {
     /// Creates a single query. `Q` must be the type of the state machine's queries.
-    pub fn one<Q: Send + 'static>(query: Q) -> Self {
+    pub(crate) fn one<Q: Send + 'static>(query: Q) -> Self {
         Self(Box::new(TypedQuestions::One(query)))
     }
 
@@ -137,9 +120,9 @@ impl Questions {
 }
 
 /// Committed entries, and the clients that wait for them.
-pub struct CommittedEntries {
+pub(crate) struct CommittedEntries {
     /// The entries, in the order of the log.
-    pub runs: Vec<Entries>,
+    pub(crate) runs: Vec<Entries>,
     /// The indexes of the commands for which clients wait. Adjacent ones are joined to one range.
     pub(crate) awaited: Vec<Range<LogIndex>>,
     /// The clients that wait for these commands, in the same order. Each waits for as many commands as it has requests.
@@ -196,10 +179,10 @@ impl CommittedEntries {
     }
 }
 
-/// The applier's report, from [`Applier::run`](super::applier::Applier::run) to
+/// The applier's report, from the [`Applier`](super::applier::Applier) to
 /// [`Driver::on_applied`](super::Driver::on_applied).
 #[derive(Default)]
-pub struct ApplyReport {
+pub(crate) struct ApplyReport {
     /// The index of the last entry that the state machine contains, if it has changed.
     pub(crate) applied: Option<LogIndex>,
     /// See [`StateMachine::epoch`](crate::StateMachine::epoch).
@@ -221,11 +204,4 @@ pub struct ApplyReport {
     pub(crate) times: CallTimes,
     /// How long the applier has applied entries without reaching the end of its backlog. Zero if it has none.
     pub(crate) behind: Duration,
-}
-
-impl ApplyReport {
-    /// The index of the last entry that the state machine contains, if it has changed.
-    pub fn applied(&self) -> Option<LogIndex> {
-        self.applied
-    }
 }

@@ -63,7 +63,7 @@ impl Driver {
 
     /// Transfers leadership to `to` for a client: see
     /// [`Handle::transfer_leader`](crate::runtime::Handle::transfer_leader).
-    pub fn transfer_leader(&mut self, to: NodeId, mut completion: Completion<()>) {
+    pub(crate) fn transfer_leader(&mut self, to: NodeId, mut completion: Completion<()>) {
         let leader = self.raw.leader();
         if leader == Some(to) {
             if self.raw.role() == StateRole::Leader && self.raw.transfer_leader(to).is_ok() {
@@ -111,7 +111,7 @@ impl Driver {
 
     /// Prepares to stop. A leader begins to transfer its leadership to the voter that has most of its log. Continue to
     /// drive the node until [`may_stop`](Self::may_stop) returns `true`.
-    pub fn begin_stop(&mut self) {
+    pub(crate) fn begin_stop(&mut self) {
         if !self.is_stopping() {
             let timeout = u64::from(self.options.stop_transfer_ticks);
             self.membership_changes.stop_deadline = Some(self.counters.ticks + timeout);
@@ -140,7 +140,7 @@ impl Driver {
     /// Returns whether the node can stop now, after [`begin_stop`](Self::begin_stop): it has transferred its leadership and
     /// answered its clients, or the time for that is over. Without a leader, it does not wait for their answers.
     #[must_use]
-    pub fn may_stop(&self) -> bool {
+    pub(crate) fn may_stop(&self) -> bool {
         let Some(deadline) = self.membership_changes.stop_deadline else { return false };
         let is_drained = self.waiting_proposals() + self.queries.len() == 0 || self.raw.leader().is_none();
         self.counters.ticks >= deadline || (is_drained && !self.membership_changes.is_handing_over)

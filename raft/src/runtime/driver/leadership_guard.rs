@@ -108,7 +108,7 @@ impl GuardIssuer {
 impl Driver {
     /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a program uses
     /// leadership guards, call this before each [tick](Self::on_tick), with the time before the tick.
-    pub fn update_guard(&mut self, now: Duration) {
+    pub(crate) fn update_guard(&mut self, now: Duration) {
         let term = (self.raw.role() == StateRole::Leader).then(|| self.raw.hard_state().term);
         // If this fails, too many reads are waiting. The next tick tries again.
         if self.guards.may_ask(term, self.counters.ticks)
@@ -119,15 +119,9 @@ impl Driver {
         }
     }
 
-    /// If this node is the leader, makes it confirm that with a round of heartbeats, as for a linearizable read.
-    pub fn confirm_leadership(&mut self) {
-        // This fails on a follower, or if too many reads are waiting. Each of them confirms the leadership too.
-        let _refused = self.raw.verify_leader();
-    }
-
     /// Returns the latest leadership guard of this node. It may have expired.
     #[must_use]
-    pub fn guard(&self) -> Option<&Arc<SharedGuard>> {
+    pub(crate) fn guard(&self) -> Option<&Arc<SharedGuard>> {
         self.guards.guard.as_ref()
     }
 }

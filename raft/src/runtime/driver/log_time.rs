@@ -118,7 +118,7 @@ impl LogClock {
 impl Driver {
     /// Reads the machine's monotonic clock with `now`, if the node measures the log's time. Call this after a command
     /// or a message has arrived, and before it is added to the log.
-    pub fn read_clock(&mut self, now: impl FnOnce() -> Duration) {
+    pub(crate) fn read_clock(&mut self, now: impl FnOnce() -> Duration) {
         if let Some(clock) = &mut self.log_clock {
             clock.advance(now());
         }

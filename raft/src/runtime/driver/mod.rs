@@ -65,14 +65,14 @@ use memory_budget::BudgetShare;
 ///
 /// The driver creates **jobs** for a [`Writer`], which owns the storage, and for an [`Applier`], which owns the state
 /// machine. Its caller has them executed and passes the reports back. A [`Node`](super::Node) does this with
-/// threads, channels and a clock, and a simulation with its own schedule:
+/// threads, channels and a clock:
 ///
 /// ```text
 /// loop {
 ///     read_clock, then on_message, on_tick, propose, query, …   as they come
 ///     run(outbox)                                               messages to send, and jobs, while it has_work
-///     take_write_jobs    → Writer::run, now or later            → on_written
-///     take_apply_jobs    → Applier::run, now or later           → on_applied
+///     take_write_jobs    → the Writer, now or later             → on_written
+///     take_apply_jobs    → the Applier, now or later            → on_applied
 ///     take_snapshot_task → SnapshotTask::run, now or much later → on_snapshot_made
 /// }
 /// ```
@@ -82,7 +82,7 @@ use memory_budget::BudgetShare;
 /// each job may take as long as it needs, and meanwhile the node goes on receiving, sending and ticking.
 ///
 /// After an error of the driver, the writer or the applier, only [`stop`](Self::stop) may be called.
-pub struct Driver {
+pub(crate) struct Driver {
     pub(super) raw: RawNode,
     pub(super) leaderless: LeaderlessCommands,
     pub(super) pause: Option<Box<CommandPause>>,
@@ -170,7 +170,7 @@ impl Driver {
     ///
     /// # Panics
     /// If the state machine panics while it is restored.
-    pub fn open<S: StateMachine, W: StorageWriter>(
+    pub(crate) fn open<S: StateMachine, W: StorageWriter>(
         mut config: Config,
         options: impl Into<Arc<Options>>,
         mut state_machine: S,
@@ -268,7 +268,7 @@ impl Driver {
     ///
     /// # Errors
     /// [`StopReason`] if storage failed.
-    pub fn on_message(&mut self, mut envelope: Envelope) -> Result<(), StopReason> {
+    pub(crate) fn on_message(&mut self, mut envelope: Envelope) -> Result<(), StopReason> {
         self.counters.messages += 1;
         self.record_contact(envelope.from);
         self.refuse_unknown_commands(&mut envelope);
@@ -284,13 +284,13 @@ impl Driver {
     }
 
     /// Processes one tick of the clock.
-    pub fn on_tick(&mut self) {
+    pub(crate) fn on_tick(&mut self) {
         self.counters.ticks += 1;
         let now = self.counters.ticks;
         self.raw.tick();
         self.check_pause();
         self.leaderless.on_tick(now);
-        self.pending_proposals.on_tick(now, self.options.unknown_after_ticks(self.election_ticks()));
+        self.pending_proposals.on_tick(now, self.options.request_timeout_ticks(self.election_ticks()));
         self.tick_membership_changes();
         self.queries.on_tick(now, self.raw.leader());
         self.queries.ask_again();
@@ -315,30 +315,30 @@ impl Driver {
 
     /// Gives up the lease, because more time has passed than the ticks have counted. A leader that was suspended may
     /// have been replaced meanwhile.
-    pub fn expire_lease(&mut self) {
+    pub(crate) fn expire_lease(&mut self) {
         self.raw.expire_lease();
     }
 
     /// Starts an election now.
-    pub fn campaign(&mut self) {
+    pub(crate) fn campaign(&mut self) {
         if let Err(error) = self.raw.campaign() {
             debug!(self.logger, "{error} -> do not stand for election");
         }
     }
 
     /// Reports that the transport could not reach `node`.
-    pub fn report_unreachable(&mut self, node: NodeId) {
+    pub(crate) fn report_unreachable(&mut self, node: NodeId) {
         self.raw.report_unreachable(node);
     }
 
     /// Reports the progress of a snapshot that the transport is sending to `node`.
-    pub fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
+    pub(crate) fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
         self.raw.report_snapshot(node, status);
     }
 
     /// Returns whether [`run`](Self::run) has something to do.
     #[must_use]
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.queries.is_time_to_ask()
             || self.exports.as_deref().is_some_and(Queries::is_time_to_ask)
@@ -352,7 +352,7 @@ impl Driver {
     ///
     /// # Errors
     /// [`StopReason`] if storage could not be read.
-    pub fn run(&mut self, outbox: &mut Vec<Envelope>) -> Result<bool, StopReason> {
+    pub(crate) fn run(&mut self, outbox: &mut Vec<Envelope>) -> Result<bool, StopReason> {
         self.share.settle(self.raw.uncommitted_bytes());
         self.unknown_commands.take_refusals(outbox);
         self.propose_leaderless();
@@ -378,18 +378,18 @@ impl Driver {
     }
 
     /// Takes the next jobs for the [`Writer`]. It must carry them out in this order, after all earlier ones.
-    pub fn take_write_jobs(&mut self) -> impl ExactSizeIterator<Item = WriteJob> + '_ {
+    pub(crate) fn take_write_jobs(&mut self) -> impl ExactSizeIterator<Item = WriteJob> + '_ {
         self.write_jobs.drain(..)
     }
 
     /// Takes the next jobs for the [`Applier`]. It must carry them out in this order, after all earlier ones.
-    pub fn take_apply_jobs(&mut self) -> impl ExactSizeIterator<Item = ApplyJob> + '_ {
+    pub(crate) fn take_apply_jobs(&mut self) -> impl ExactSizeIterator<Item = ApplyJob> + '_ {
         let due = if self.rebuild.is_some() { 0 } else { self.apply_jobs.len() };
         self.apply_jobs.drain(..due)
     }
 
     /// Processes a report of the writer, and puts the messages that had to wait for these writes into `outbox`.
-    pub fn on_written(&mut self, report: WriteReport, outbox: &mut Vec<Envelope>) {
+    pub(crate) fn on_written(&mut self, report: WriteReport, outbox: &mut Vec<Envelope>) {
         debug_assert!(
             report.number <= self.membership_changes.ready,
             "the writer reports only Readys that it was given"
@@ -406,12 +406,12 @@ impl Driver {
 
     /// Returns whether the driver waits for the applier's next report. If not, the report may come at any later time.
     #[must_use]
-    pub fn awaits_applied(&self) -> bool {
+    pub(crate) fn awaits_applied(&self) -> bool {
         self.raw.awaits_applied() || self.membership_changes.awaits_applied()
     }
 
     /// Processes a report of the applier.
-    pub fn on_applied(&mut self, report: ApplyReport) {
+    pub(crate) fn on_applied(&mut self, report: ApplyReport) {
         self.apply_stall = None;
         self.counters.entries_applied += report.entries;
         self.counters.batches_applied += report.batches;
@@ -462,14 +462,14 @@ impl Driver {
         self.membership_changes.shrink();
     }
 
-    /// Returns the node's consensus algorithm, for tests and the simulator.
-    pub fn raw(&self) -> &RawNode {
+    /// Returns the node's consensus algorithm.
+    pub(crate) fn raw(&self) -> &RawNode {
         &self.raw
     }
 
     /// Tells all waiting clients that the node has stopped, except for those in jobs that were taken already. This only
     /// calls the clients' callbacks, so it is safe after a panic.
-    pub fn stop(&mut self) {
+    pub(crate) fn stop(&mut self) {
         self.guards.end();
         self.conditions.forget();
         self.apply_jobs.clear();

@@ -8,7 +8,7 @@ use crate::runtime::status::NodeStatus;
 impl Driver {
     /// Returns the current status of the node, without the lengths of the loop's queues.
     #[must_use]
-    pub fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         NodeStatus {
             core: self.raw.status(),
             queued_requests: 0,

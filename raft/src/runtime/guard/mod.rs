@@ -81,7 +81,7 @@ impl fmt::Debug for LeadershipGuard {
 
 /// The state of a guard, shared by its clones and the node that renews it.
 #[derive(Debug)]
-pub struct SharedGuard {
+pub(crate) struct SharedGuard {
     token: FencingToken,
     /// The time at which the guard expires, in nanoseconds of the node's clock. [`ENDED`] if it has ended.
     until: AtomicU64,
@@ -96,13 +96,13 @@ impl SharedGuard {
 
     /// See [`LeadershipGuard::token`].
     #[must_use]
-    pub fn token(&self) -> FencingToken {
+    pub(crate) fn token(&self) -> FencingToken {
         self.token
     }
 
     /// Returns whether the guard is held at the time `now` of the node's clock.
     #[must_use]
-    pub fn is_held_at(&self, now: Duration) -> bool {
+    pub(crate) fn is_held_at(&self, now: Duration) -> bool {
         let now = nanoseconds(now);
         // The first caller that finds the guard expired also ends it. Otherwise a late answer of the followers could
         // renew a guard after its user was told that it has ended.

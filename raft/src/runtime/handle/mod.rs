@@ -58,19 +58,6 @@ impl<S: StateMachine> Handle<S> {
         Self { senders: Arc::new(senders), clients_run, clock, state_machine: PhantomData }
     }
 
-    /// Returns a handle to a node that another part of the program runs, such as the simulator.
-    pub(crate) fn of(senders: &Senders) -> Self {
-        let Senders { peers, requests, control, applied, shared } = senders;
-        let senders = Senders {
-            peers: peers.clone(),
-            requests: Arc::clone(requests),
-            control: control.clone(),
-            applied: Arc::clone(applied),
-            shared: Arc::clone(shared),
-        };
-        Self::new(senders, false, SystemClock::new())
-    }
-
     /// Proposes a command. A follower forwards it to the leader.
     ///
     /// If no leader is known, the command is refused at once or waits for a leader, depending on

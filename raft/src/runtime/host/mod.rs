@@ -2,16 +2,19 @@
 
 pub(crate) mod apply_queue;
 pub(crate) mod heartbeat_thread;
-pub(crate) mod writer_thread;
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use self::{apply_queue::ApplyQueue, writer_thread::WriterThread};
+use heartbeat_thread::HeartbeatThread;
+
+use self::apply_queue::ApplyQueue;
 use super::{
     driver::memory_budget::MemoryBudget, metrics::NodeMetrics, options::Options, scheduler::Workers,
 };
-use crate::{env::sync::Mutex, transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool};
-use heartbeat_thread::HeartbeatThread;
+use crate::{
+    env::sync::Mutex, runtime::main_loop::writer_thread::WriterThread,
+    transport::heartbeat::HeartbeatTransport, util::blocking_pool::BlockingPool,
+};
 
 /// Runs many nodes with few threads: [`Workers`] for their main loops, and one thread that writes for all of them.
 /// Clones refer to the same host. Its threads end with the last clone and the last node.

@@ -37,7 +37,8 @@ use crate::runtime::{
 pub struct LeadershipChanges {
     node: Arc<Shared>,
     clock: SystemClock,
-    reader: GuardReader,
+    /// The guard whose start was reported last, until its end is reported. So starts and ends alternate.
+    held: Option<Arc<SharedGuard>>,
 }
 
 /// This node has become the leader, or is not the leader any more.
@@ -52,18 +53,12 @@ pub enum LeadershipChange {
 impl LeadershipChanges {
     pub(crate) fn new(node: &Arc<Shared>, clock: SystemClock) -> Self {
         node.want_guard();
-        Self { node: Arc::clone(node), clock, reader: GuardReader::default() }
+        Self { node: Arc::clone(node), clock, held: None }
     }
 
     /// Returns the next change if there is one already. Does not block.
     pub fn try_next(&mut self) -> Option<LeadershipChange> {
-        let change = self.reader.next(self.node.guard().as_ref(), self.clock.now())?;
-        Some(match change {
-            GuardChange::Started(shared) => {
-                LeadershipChange::Started(LeadershipGuard { shared, clock: self.clock })
-            }
-            GuardChange::Ended(token) => LeadershipChange::Ended(token),
-        })
+        next_change(&mut self.held, self.node.guard(), self.clock, self.clock.now())
     }
 }
 
@@ -76,7 +71,7 @@ impl Iterator for LeadershipChanges {
             if let Some(change) = self.try_next() {
                 return ControlFlow::Break(Some(change));
             }
-            match &self.reader.held {
+            match &self.held {
                 // No notification is sent when a guard expires. So wait only until that time.
                 Some(held) => {
                     let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.clock };
@@ -89,34 +84,20 @@ impl Iterator for LeadershipChanges {
     }
 }
 
-/// Remembers the guard that was last reported. The next change is the end of this guard, or the start of another one if
-/// there is none. So starts and ends alternate.
-#[derive(Default)]
-pub struct GuardReader {
-    held: Option<Arc<SharedGuard>>,
-}
-
-/// Like [`LeadershipChange`], for the simulator, which has its own clocks.
-#[derive(Debug)]
-pub enum GuardChange {
-    /// This guard is held.
-    Started(Arc<SharedGuard>),
-    /// The guard with this token has ended.
-    Ended(FencingToken),
-}
-
-impl GuardReader {
-    /// Returns the next change at the time `now`, given the node's latest guard. There may be another one after it.
-    pub fn next(&mut self, latest: Option<&Arc<SharedGuard>>, now: Duration) -> Option<GuardChange> {
-        if let Some(held) = &self.held {
-            if held.is_held_at(now) {
-                return None;
-            }
-            return self.held.take().map(|ended| GuardChange::Ended(ended.token()));
-        }
-        self.held = latest.filter(|guard| guard.is_held_at(now)).cloned();
-        self.held.clone().map(GuardChange::Started)
+/// Returns the end of the guard that is `held`, or the start of the `latest` one if none is held.
+fn next_change(
+    held: &mut Option<Arc<SharedGuard>>,
+    latest: Option<Arc<SharedGuard>>,
+    clock: SystemClock,
+    now: Duration,
+) -> Option<LeadershipChange> {
+    if held.is_some() {
+        return held
+            .take_if(|guard| !guard.is_held_at(now))
+            .map(|ended| LeadershipChange::Ended(ended.token()));
     }
+    *held = latest.filter(|guard| guard.is_held_at(now));
+    held.clone().map(|shared| LeadershipChange::Started(LeadershipGuard { shared, clock }))
 }
 
 #[cfg(test)]
@@ -129,10 +110,10 @@ mod tests {
         Arc::new(SharedGuard::new(FencingToken::from((0, term)), until))
     }
 
-    fn told(reader: &mut GuardReader, latest: &Arc<SharedGuard>, now: Duration) -> String {
-        match reader.next(Some(latest), now) {
-            Some(GuardChange::Started(guard)) => format!("started {}", guard.token()),
-            Some(GuardChange::Ended(token)) => format!("ended {token}"),
+    fn told(held: &mut Option<Arc<SharedGuard>>, latest: &Arc<SharedGuard>, now: Duration) -> String {
+        match next_change(held, Some(Arc::clone(latest)), SystemClock::new(), now) {
+            Some(LeadershipChange::Started(guard)) => format!("started {}", guard.token()),
+            Some(LeadershipChange::Ended(token)) => format!("ended {token}"),
             None => "nothing".to_owned(),
         }
     }
@@ -140,26 +121,25 @@ mod tests {
     #[test]
     fn a_slow_reader_is_told_of_the_end_before_the_next_start() {
         let (first, missed, latest) = (guard(1, SECOND), guard(5, SECOND * 3), guard(8, SECOND * 9));
-        let mut reader = GuardReader::default();
-        assert_eq!(told(&mut reader, &first, Duration::ZERO), "started 0-1");
+        let mut held = None;
+        assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");
         missed.end();
-        assert_eq!(told(&mut reader, &latest, SECOND * 4), "ended 0-1");
-        assert_eq!(told(&mut reader, &latest, SECOND * 4), "started 0-8");
-        assert_eq!(told(&mut reader, &latest, SECOND * 4), "nothing");
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "ended 0-1");
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "started 0-8");
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "nothing");
     }
 
     #[test]
     fn two_leaderships_with_the_same_token_are_told_apart() {
         let (first, second) = (guard(1, SECOND), guard(1, SECOND * 5));
-        let mut reader = GuardReader::default();
-        assert_eq!(told(&mut reader, &first, Duration::ZERO), "started 0-1");
-        assert_eq!(told(&mut reader, &second, SECOND * 2), "ended 0-1");
-        assert_eq!(told(&mut reader, &second, SECOND * 2), "started 0-1");
+        let mut held = None;
+        assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");
+        assert_eq!(told(&mut held, &second, SECOND * 2), "ended 0-1");
+        assert_eq!(told(&mut held, &second, SECOND * 2), "started 0-1");
     }
 
     #[test]
     fn a_guard_that_has_ended_already_never_starts() {
-        let mut reader = GuardReader::default();
-        assert_eq!(told(&mut reader, &guard(1, SECOND), SECOND), "nothing");
+        assert_eq!(told(&mut None, &guard(1, SECOND), SECOND), "nothing");
     }
 }

@@ -7,7 +7,7 @@ use crate::{env::sync::Mutex, runtime::driver::jobs::ApplyReport};
 
 /// Collects the applier's reports until the loop takes them.
 #[derive(Default)]
-pub struct ApplyReports {
+pub(crate) struct ApplyReports {
     state: Mutex<State>,
 }
 
@@ -21,7 +21,7 @@ struct State {
 
 impl ApplyReports {
     /// Adds a report of the applier. Returns whether the loop must be woken for it.
-    pub fn put(&self, report: ApplyReport) -> bool {
+    pub(crate) fn put(&self, report: ApplyReport) -> bool {
         let mut state = self.state.lock();
         let is_urgent = report.snapshot_task.is_some();
         match &mut state.report {

@@ -48,7 +48,7 @@ use crate::{
 
 /// Events from the transport. Any of them may be lost.
 #[derive(Debug)]
-pub enum PeerEvent {
+pub(crate) enum PeerEvent {
     /// A message from a peer.
     Message(Envelope),
     /// The transport cannot reach this node at the moment.
@@ -65,8 +65,7 @@ pub enum PeerEvent {
 }
 
 /// The requests of clients: see the methods of [`Handle`](crate::runtime::Handle).
-#[expect(missing_docs, reason = "the methods of `Handle` say what each field is")]
-pub enum Request {
+pub(crate) enum Request {
     Propose { command: Bytes, client: ReplySender },
     ProposeAll { commands: Vec<Bytes>, client: ReplySender },
     ProposeInTerm { term: Term, command: Bytes, client: ReplySender },
@@ -126,7 +125,7 @@ impl Request {
 }
 
 /// Rare events that must not be lost.
-pub enum Control {
+pub(crate) enum Control {
     /// Start an election now.
     Campaign,
     /// The writer's report.
@@ -150,21 +149,21 @@ pub enum Control {
 }
 
 /// The sending end of a channel into the loop. Sending something also has the loop run.
-pub struct LoopSender<T> {
+pub(crate) struct LoopSender<T> {
     sender: Sender<T>,
     waker: LoopWaker,
 }
 
 /// The sending ends of a node's channels.
-pub struct Senders {
+pub(crate) struct Senders {
     /// For the transport.
-    pub peers: LoopSender<PeerEvent>,
+    pub(crate) peers: LoopSender<PeerEvent>,
     /// For requests from clients.
-    pub requests: Arc<RequestSender>,
+    pub(crate) requests: Arc<RequestSender>,
     /// For the node's own threads and its owner.
-    pub control: LoopSender<Control>,
+    pub(crate) control: LoopSender<Control>,
     /// The reports of the applier's thread.
-    pub applied: Arc<ApplyReports>,
+    pub(crate) applied: Arc<ApplyReports>,
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -172,7 +171,7 @@ pub struct Senders {
 ///
 /// A client waits for each request, so none may be left in the channel when the node stops. When the channel is closed,
 /// no further request can get in. Then the loop can refuse all that are still in the channel.
-pub struct RequestSender {
+pub(crate) struct RequestSender {
     sender: Sender<Request>,
     waker: LoopWaker,
     /// The maximum number of waiting requests.
@@ -183,7 +182,7 @@ pub struct RequestSender {
 }
 
 /// The receiving ends, which the loop owns.
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     pub(crate) peers: Receiver<PeerEvent>,
     pub(crate) requests: Receiver<Request>,
     pub(crate) control: Receiver<Control>,
@@ -221,16 +220,8 @@ pub(crate) struct Shared {
 }
 
 /// Creates the channels of the node with this driver. After each send, `waker` has the loop run.
-pub fn channels(driver: &Driver, waker: &LoopWaker) -> (Senders, Mailbox) {
-    channels_with_metrics(driver, waker, Arc::new(NodeMetrics::new()))
-}
-
-/// Like [`channels`], and the node adds its measurements to `metrics`.
-pub(crate) fn channels_with_metrics(
-    driver: &Driver,
-    waker: &LoopWaker,
-    metrics: Arc<NodeMetrics>,
-) -> (Senders, Mailbox) {
+/// The node adds its measurements to `metrics`.
+pub(crate) fn channels(driver: &Driver, waker: &LoopWaker, metrics: Arc<NodeMetrics>) -> (Senders, Mailbox) {
     let (options, status) = (&driver.options, driver.status());
     let ((to_peers, peers), (sender, requests), (to_control, control)) = (channel(), channel(), channel());
     let shared = Arc::new(Shared {
@@ -267,14 +258,6 @@ pub(crate) fn channels_with_metrics(
     (senders, Mailbox { peers, requests, control, applied, shared })
 }
 
-impl Senders {
-    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick, so a node
-    /// does it only after the first call.
-    pub fn want_guard(&self) {
-        self.shared.want_guard();
-    }
-}
-
 impl<T> LoopSender<T> {
     pub(crate) fn new(sender: Sender<T>, waker: &LoopWaker) -> Self {
         Self { sender, waker: waker.clone() }
@@ -284,7 +267,7 @@ impl<T> LoopSender<T> {
     ///
     /// # Errors
     /// [`SendError`] if the loop has ended.
-    pub fn send(&self, item: T) -> Result<(), SendError<T>> {
+    pub(crate) fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.send_within(item, usize::MAX).map_err(|error| SendError(error.into_inner()))
     }
 
@@ -292,7 +275,7 @@ impl<T> LoopSender<T> {
     ///
     /// # Errors
     /// Returns the item if there is no room, or if the loop has ended.
-    pub fn send_within(&self, item: T, max: usize) -> Result<(), TrySendError<T>> {
+    pub(crate) fn send_within(&self, item: T, max: usize) -> Result<(), TrySendError<T>> {
         self.sender.send(item, max)?;
         self.waker.call();
         Ok(())
@@ -316,7 +299,7 @@ impl RequestSender {
     ///
     /// # Errors
     /// Returns the request if there is no room, or if the channel is closed.
-    pub fn send(&self, request: Request) -> Result<(), TrySendError<Request>> {
+    pub(crate) fn send(&self, request: Request) -> Result<(), TrySendError<Request>> {
         self.put(request)?;
         self.waker.call();
         Ok(())
@@ -388,7 +371,8 @@ impl Shared {
         }
     }
 
-    /// See [`Senders::want_guard`].
+    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick, so a node
+    /// does it only after the first call.
     pub(crate) fn want_guard(&self) {
         self.wants_guard.store(true, Ordering::Relaxed);
     }

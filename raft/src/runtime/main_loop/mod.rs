@@ -1,42 +1,43 @@
 //! The main loop of a node: what it processes, in which order, and how much at a time.
 //!
-//! The loop does not depend on who runs it. A [worker](super::scheduler) runs it for a [`Node`](super::Node), and the
-//! simulator runs it in simulated time. All side effects of a turn go through [`Effects`].
+//! A [worker](super::scheduler) runs the loop. All side effects of a turn go through [`NodeEffects`].
 
 pub(crate) mod apply_reports;
 pub(crate) mod channel;
 pub(crate) mod commit_notices;
+pub(crate) mod effects;
+pub(crate) mod executors;
 pub(crate) mod mailbox;
 mod quiesce;
 pub(crate) mod reporter;
+pub(crate) mod stall_detector;
 #[cfg(test)]
 mod tests;
+pub(crate) mod threads;
+pub(crate) mod writer_thread;
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use self::{
     commit_notices::CommitNotices,
+    effects::NodeEffects,
     mailbox::{Control, Mailbox, PeerEvent, Request},
     quiesce::QuiesceState,
 };
 use super::{
-    clock::Ticker,
-    driver::{Driver, snapshot::SnapshotTask},
+    clock::{Clock, Ticker},
+    driver::Driver,
     error::StopReason,
-    quiesce::FailureDetector,
     request::outcome::RefusalReason,
     status::NodeStatus,
 };
-use crate::{
-    consensus::{Envelope, Message, StateRole, tracer::Tracer},
-    group::GroupId,
-};
+use crate::consensus::{Envelope, Message, StateRole, StorageWriter};
 
 /// The number of ticks after which a node that is awake frees unused memory.
 const TICKS_TO_SHRINK: u64 = 128;
 
 /// A node's driver, its mailbox and its clock.
-pub struct MainLoop {
+pub(crate) struct MainLoop {
     driver: Driver,
     mailbox: Mailbox,
     ticker: Ticker,
@@ -46,52 +47,9 @@ pub struct MainLoop {
     outbox: Vec<Envelope>,
 }
 
-/// The side effects of the loop.
-pub trait Effects {
-    /// The error that ends a turn early. It includes at least the reasons that stop a node.
-    type Halt: From<StopReason>;
-
-    /// Returns the time since some fixed moment. It never goes back.
-    fn now(&self) -> Duration;
-
-    /// Returns the group of the node, which is the main group by default.
-    fn group(&self) -> GroupId {
-        GroupId::MAIN
-    }
-
-    /// Called before each message from a peer is processed. Does nothing by default.
-    fn on_message(&mut self, _envelope: &Envelope) {}
-
-    /// Sends all `messages`, and leaves the vector empty.
-    ///
-    /// # Errors
-    /// Returns an error if the transport panicked.
-    fn send(&mut self, messages: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
-
-    /// Takes the driver's jobs, and carries them out or passes them to other threads. Jobs that are executed at once
-    /// are reported to the driver, which may put more messages into `outbox`. Jobs that finish later are reported to
-    /// the mailbox.
-    ///
-    /// # Errors
-    /// Returns an error if a job that was executed at once has failed.
-    fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), Self::Halt>;
-
-    /// Has a snapshot made outside the loop. The result goes to the mailbox.
-    fn make_snapshot(&mut self, task: SnapshotTask);
-
-    /// Calls `ask` with the server's failure detector for the node's group. Returns `None` if there is no failure
-    /// detector, which is the default. Such a node never quiesces.
-    fn with_failure_detector<T>(
-        &mut self,
-        _ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
-    ) -> Option<T> {
-        None
-    }
-}
-
 impl MainLoop {
     /// Creates the loop of a node that starts at `now`.
-    pub fn new(driver: Driver, mailbox: Mailbox, now: Duration) -> Self {
+    pub(crate) fn new(driver: Driver, mailbox: Mailbox, now: Duration) -> Self {
         let ticker = Ticker::new(driver.options.tick, now);
         Self {
             driver,
@@ -119,7 +77,10 @@ impl MainLoop {
     ///
     /// # Errors
     /// Returns an error if the node must stop, because the program has stopped it or because a part of it has failed.
-    pub fn turn<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Halt> {
+    pub(crate) fn turn(
+        &mut self,
+        effects: &mut NodeEffects<impl StorageWriter, impl Clock>,
+    ) -> Result<(), StopReason> {
         while let Some(control) = self.mailbox.control.take() {
             self.on_control(control)?;
         }
@@ -172,7 +133,7 @@ impl MainLoop {
         if is_tick || is_news || has_turned {
             self.publish_status();
         }
-        if self.driver.may_stop() { Err(StopReason::Requested.into()) } else { Ok(()) }
+        if self.driver.may_stop() { Err(StopReason::Requested) } else { Ok(()) }
     }
 
     fn publish_status(&self) {
@@ -180,12 +141,12 @@ impl MainLoop {
     }
 
     /// Returns whether another turn would have something to do before the next tick.
-    pub fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         self.driver.has_work() || !self.mailbox.is_empty()
     }
 
     /// Returns whether there are commit notices that have not been sent yet.
-    pub fn holds_notices(&self) -> bool {
+    pub(crate) fn holds_notices(&self) -> bool {
         !self.notices.is_empty()
     }
 
@@ -193,35 +154,23 @@ impl MainLoop {
     ///
     /// # Errors
     /// Returns an error if the transport panicked.
-    pub fn send_notices<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Halt> {
+    pub(crate) fn send_notices(
+        &mut self,
+        effects: &mut NodeEffects<impl StorageWriter, impl Clock>,
+    ) -> Result<(), StopReason> {
         // Nothing else is going to be sent soon, as after a tick.
         let mut all = self.notices.end_turn(true);
         if all.is_empty() { Ok(()) } else { effects.send(&mut all) }
     }
 
-    /// Returns the time until the next tick.
-    pub fn until_next_tick(&self, now: Duration) -> Duration {
-        self.ticker.until_next(now)
-    }
-
     /// Returns the node's driver.
-    pub fn driver(&self) -> &Driver {
+    pub(crate) fn driver(&self) -> &Driver {
         &self.driver
-    }
-
-    /// Has every call to the consensus algorithm reported to `witness` too, if this is a debug build.
-    pub fn add_tracer(&mut self, witness: Box<dyn Tracer>) {
-        self.driver.raw.add_tracer(witness);
-    }
-
-    /// Returns the node's driver, for tests and the simulator that need to change it.
-    pub fn driver_mut(&mut self) -> &mut Driver {
-        &mut self.driver
     }
 
     /// Stops the node, and tells all waiting clients. This calls nothing but the clients' callbacks, so it is safe
     /// after a panic.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.driver.stop();
         self.mailbox.discard();
         self.mailbox.shared.notifier.tell();
@@ -238,7 +187,7 @@ impl MainLoop {
         }
     }
 
-    fn send<E: Effects>(&mut self, effects: &mut E) -> Result<(), E::Halt> {
+    fn send(&mut self, effects: &mut NodeEffects<impl StorageWriter, impl Clock>) -> Result<(), StopReason> {
         self.notices.hold(&mut self.outbox);
         if self.outbox.is_empty() { Ok(()) } else { effects.send(&mut self.outbox) }
     }
@@ -286,10 +235,13 @@ impl MainLoop {
         Ok(())
     }
 
-    fn on_peer_event<E: Effects>(&mut self, event: PeerEvent, effects: &mut E) -> Result<(), StopReason> {
+    fn on_peer_event(
+        &mut self,
+        event: PeerEvent,
+        effects: &mut NodeEffects<impl StorageWriter, impl Clock>,
+    ) -> Result<(), StopReason> {
         match event {
             PeerEvent::Message(envelope) => {
-                effects.on_message(&envelope);
                 self.record_message(&envelope);
                 self.expect_commit(&envelope);
                 if matches!(envelope.message, Message::Propose { .. }) {
@@ -298,7 +250,7 @@ impl MainLoop {
                 self.driver.on_message(envelope)?;
             }
             PeerEvent::Unreachable(node) => self.driver.report_unreachable(node),
-            PeerEvent::Down(server) => self.driver.report_down(effects.group(), server),
+            PeerEvent::Down(server) => self.driver.report_down(effects.transport.group(), server),
             PeerEvent::Snapshot { node, status } => self.driver.report_snapshot(node, status),
         }
         Ok(())

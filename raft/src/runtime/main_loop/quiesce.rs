@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
-use super::{Effects, MainLoop};
+use super::{MainLoop, effects::NodeEffects};
 use crate::{
-    consensus::{Envelope, LogIndex, Message, NodeId, StateRole, Term},
+    consensus::{Envelope, LogIndex, Message, NodeId, StateRole, StorageWriter, Term},
     runtime::{
-        clock::Ticker,
+        clock::{Clock, Ticker},
         quiesce::{QuiesceSignal, SilenceAction},
     },
     transport::heartbeat::QuiesceNotice,
@@ -60,7 +60,7 @@ impl QuiesceState {
 
 impl MainLoop {
     /// Returns whether the node is quiesced. It then needs no ticks, and no turns until something arrives.
-    pub fn is_quiesced(&self) -> bool {
+    pub(crate) fn is_quiesced(&self) -> bool {
         self.quiesce.is_quiesced()
     }
 
@@ -82,7 +82,11 @@ impl MainLoop {
     }
 
     /// Wakes the node up or lets it quiesce at the end of a turn, if necessary. Returns whether this has changed.
-    pub(super) fn update_quiescence<E: Effects>(&mut self, is_tick: bool, effects: &mut E) -> bool {
+    pub(super) fn update_quiescence(
+        &mut self,
+        is_tick: bool,
+        effects: &mut NodeEffects<impl StorageWriter, impl Clock>,
+    ) -> bool {
         let was_quiesced = self.is_quiesced();
         let must_wake = std::mem::take(&mut self.quiesce.must_wake);
         let may_quiesce = std::mem::take(&mut self.quiesce.may_quiesce);
@@ -114,7 +118,7 @@ impl MainLoop {
         !keeps_guard && !self.holds_notices() && self.driver.can_stay_quiesced()
     }
 
-    fn quiesce_as_leader<E: Effects>(&mut self, effects: &mut E) {
+    fn quiesce_as_leader(&mut self, effects: &mut NodeEffects<impl StorageWriter, impl Clock>) {
         if !self.can_quiesce() {
             return;
         }
@@ -143,7 +147,7 @@ impl MainLoop {
         }
     }
 
-    fn quiesce_as_follower<E: Effects>(&mut self, effects: &mut E) {
+    fn quiesce_as_follower(&mut self, effects: &mut NodeEffects<impl StorageWriter, impl Clock>) {
         let Some(leader) = self.driver.raw().leader().filter(|_| self.can_quiesce()) else { return };
         let (term, last) = self.driver.position();
         let may_quiesce = effects.with_failure_detector(|group, detector| {
@@ -163,7 +167,7 @@ impl MainLoop {
 
     /// Asks the failure detector what to do because nothing was heard from a leader. It may be quiesced or dead, or
     /// there may be none.
-    fn ask_for_leader<E: Effects>(&mut self, effects: &mut E) {
+    fn ask_for_leader(&mut self, effects: &mut NodeEffects<impl StorageWriter, impl Clock>) {
         // A node that was just woken must not quiesce again because of an old report that its leader is quiesced.
         let may_quiesce = self.quiesce.quiesced_since.is_none() && self.can_quiesce();
         let (raw, at) = (self.driver.raw(), may_quiesce.then(|| self.driver.position()));
@@ -189,7 +193,7 @@ impl MainLoop {
         self.driver.catch_up(missed.min(self.driver.election_ticks()));
     }
 
-    fn wake_up<E: Effects>(&mut self, effects: &mut E) {
+    fn wake_up(&mut self, effects: &mut NodeEffects<impl StorageWriter, impl Clock>) {
         self.quiesce.quiesced_at = None;
         self.quiesce.quiet_ticks = 0;
         effects.with_failure_detector(|group, detector| detector.wake_up(group));

@@ -1,11 +1,7 @@
 //! Starts and stops a node.
 
-pub(crate) mod effects;
-pub(crate) mod executors;
 pub(crate) mod running;
-pub(crate) mod stall_detector;
 pub(crate) mod start;
-pub(crate) mod threads;
 pub(crate) mod validate;
 
 use std::{fmt, time::Duration};

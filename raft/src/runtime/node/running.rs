@@ -8,7 +8,6 @@ use std::{
 
 use slog::{Logger, error, info};
 
-use super::effects::NodeEffects;
 use crate::{
     consensus::StorageWriter,
     env::sync::Mutex,
@@ -17,7 +16,8 @@ use crate::{
         error::{Part, StopReason},
         host::apply_queue::{ApplyQueue, Permit},
         main_loop::{
-            Effects as _, MainLoop,
+            MainLoop,
+            effects::NodeEffects,
             mailbox::{RequestSender, Shared},
         },
         request::ticket::Ticket,
@@ -247,4 +247,4 @@ fn log_end(reason: &StopReason, logger: &Logger) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

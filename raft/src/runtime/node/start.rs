@@ -6,11 +6,8 @@ use slog::{Logger, o};
 
 use super::{
     Node,
-    effects::NodeEffects,
-    executors::{ApplyExecutor, WriteExecutor},
     running::{Parts, RunningNode},
-    stall_detector::StallDetector,
-    validate::{check_descriptors, check_message_size, check_storage_is_not_lost},
+    validate::{check_descriptors, check_message_size, check_request_timeout, check_storage_is_not_lost},
 };
 use crate::{
     consensus::{Config, StorageWriter},
@@ -30,7 +27,10 @@ use crate::{
         host::Host,
         main_loop::{
             MainLoop,
-            mailbox::{Control, LoopSender, Senders, channels_with_metrics},
+            effects::NodeEffects,
+            executors::{ApplyExecutor, WriteExecutor},
+            mailbox::{Control, LoopSender, Senders, channels},
+            stall_detector::StallDetector,
         },
         options::{ApplyOn, Options},
         quiesce::registry::Registration,
@@ -56,6 +56,7 @@ fn start<S: StateMachine>(
 ) -> Result<Node<S>, StartError> {
     let logger = conditions.logger().new(o!("node" => config.id.to_string()));
     let conditions = conditions.with_logger(logger.clone());
+    check_request_timeout(&config, options)?;
     check_message_size(&config, &transport)?;
     check_storage_is_not_lost(config.id, &storage, &transport)?;
     check_descriptors(&transport, &logger);
@@ -63,6 +64,7 @@ fn start<S: StateMachine>(
     let stall_detector = StallDetector::new(heartbeat, conditions.clone());
     let (mut driver, writer, mut applier) =
         Driver::open(config, Arc::clone(options), state_machine, storage, logger)?;
+    crate::env::observe(transport.group().0, &mut driver.raw);
     driver.conditions = conditions;
     if let Some(supervisor) = supervisor {
         applier.supervise(supervisor, &mut driver);
@@ -99,7 +101,7 @@ fn run(
     let running = RunningNode::new(pool);
     let runnable: Arc<dyn Runnable> = Arc::clone(&running) as _;
     let waker = LoopWaker::of(Arc::clone(&runnable));
-    let (senders, mailbox) = channels_with_metrics(&driver, &waker, Arc::clone(&metrics));
+    let (senders, mailbox) = channels(&driver, &waker, Arc::clone(&metrics));
     let (clients, control) = (applier.clients(), senders.control.clone());
     writer.on_compaction_needed(move || {
         // If this fails, the node has stopped and needs no snapshot.

@@ -5,7 +5,7 @@ use slog::{Logger, warn};
 use crate::{
     consensus::{Config, NodeId, Storage as _, StorageWriter, Term},
     env::max_descriptors,
-    runtime::error::StartError,
+    runtime::{error::StartError, options::Options},
     transport::Transport,
 };
 
@@ -15,6 +15,15 @@ const ENVELOPE_BYTES: usize = 4 << 10;
 /// The number of file descriptors that the process needs besides those of the transport: for the log's files and its
 /// reserve, for snapshots, and for what every process has open.
 const OTHER_DESCRIPTORS: usize = 64;
+
+/// Checks that a request can outlast an election, which begins after up to two election timeouts.
+pub(crate) fn check_request_timeout(config: &Config, options: &Options) -> Result<(), StartError> {
+    let needed = options.tick.saturating_mul(config.election_ticks).saturating_mul(2);
+    match options.request_timeout {
+        Some(timeout) if timeout < needed => Err(StartError::RequestTimeoutTooShort { timeout, needed }),
+        _ => Ok(()),
+    }
+}
 
 /// Checks that the transport can carry the largest message that the node may send. If it dropped an entry that is too
 /// large, the leader would send that again for ever, and could commit nothing after it.
@@ -73,7 +82,7 @@ mod tests {
     use super::*;
     use crate::{
         consensus::{Envelope, MemStorage},
-        runtime::{Node, Options, test_state_machine::Journal},
+        runtime::{Node, test_state_machine::Journal},
         transport::TcpOptions,
     };
 

@@ -6,7 +6,7 @@
 //!
 //! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers that share a
 //! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server
-//! creates and processes these. It uses no clock, thread or network, so the simulator can run it too.
+//! creates and processes these. It uses no clock, thread or network.
 //!
 //! # Quiescing
 //!
@@ -78,7 +78,7 @@ use crate::{
 const GROUPS_MAX: usize = 1 << 18;
 
 /// The information of one server about the others, and about its own quiesced nodes.
-pub struct FailureDetector {
+pub(crate) struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
     boot_id: u64,
     /// The time without a server heartbeat after which a server is considered dead.
@@ -109,7 +109,7 @@ enum QuiescedNode {
 
 /// The reason why the failure detector calls a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum QuiesceSignal {
+pub(crate) enum QuiesceSignal {
     /// The node must wake up.
     WakeUp,
     /// The node's leader is quiesced, so the node may quiesce too.
@@ -117,11 +117,11 @@ pub enum QuiesceSignal {
 }
 
 /// The nodes that must be called, by their groups.
-pub type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
+pub(crate) type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 
 /// What a follower must do if it hears nothing from its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SilenceAction {
+pub(crate) enum SilenceAction {
     /// Quiesce too, because the leader is quiesced.
     Quiesce,
     /// Stay awake. The leader was asked to wake up.
@@ -133,7 +133,7 @@ pub enum SilenceAction {
 impl FailureDetector {
     /// Creates the failure detector of a server that starts at `now`. `boot_id` must be a random number.
     #[must_use]
-    pub fn new(boot_id: u64, timeout: Duration, now: Duration) -> Self {
+    pub(crate) fn new(boot_id: u64, timeout: Duration, now: Duration) -> Self {
         Self {
             boot_id,
             timeout,
@@ -146,7 +146,11 @@ impl FailureDetector {
 
     /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a group with
     /// this one. Adds the nodes that must wake up to `calls`.
-    pub fn turn(&mut self, now: Duration, calls: &mut QuiesceSignals) -> Vec<(NodeId, ServerHeartbeat)> {
+    pub(crate) fn turn(
+        &mut self,
+        now: Duration,
+        calls: &mut QuiesceSignals,
+    ) -> Vec<(NodeId, ServerHeartbeat)> {
         // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
         // elected other leaders.
         let was_suspended = now.saturating_sub(self.now) >= self.timeout;
@@ -169,7 +173,7 @@ impl FailureDetector {
     }
 
     /// Processes a server heartbeat from another server. Adds the nodes that it concerns to `calls`.
-    pub fn on_server_heartbeat(
+    pub(crate) fn on_server_heartbeat(
         &mut self,
         from: NodeId,
         heartbeat: &ServerHeartbeat,
@@ -196,7 +200,7 @@ impl FailureDetector {
     ///
     /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
     /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
-    pub fn may_leader_quiesce(
+    pub(crate) fn may_leader_quiesce(
         &mut self,
         notice: QuiesceNotice,
         members: &[(NodeId, bool)],
@@ -219,7 +223,7 @@ impl FailureDetector {
 
     /// Asks for an idle follower on this server whether it may quiesce. `leader` is the server of its leader. `at`
     /// contains the follower's term and the last entry of its log, all of which is committed.
-    pub fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
+    pub(crate) fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
         let is_alive = self.servers.get(&leader).is_some_and(Peer::is_alive);
         let Some(group) = self.groups.get_mut(&at.group) else { return false };
         let may_quiesce = is_alive && group.notice == Some((leader, at));
@@ -232,7 +236,7 @@ impl FailureDetector {
     /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the leader's server,
     /// if it is known. `at` is the node's term and last index, if it is idle. `members` are the servers of all other
     /// members.
-    pub fn on_silence(
+    pub(crate) fn on_silence(
         &mut self,
         group: GroupId,
         leader: Option<NodeId>,
@@ -254,7 +258,7 @@ impl FailureDetector {
     }
 
     /// Records that the node on this server has woken up or stopped. If it is a quiesced leader, its followers are told.
-    pub fn wake_up(&mut self, group: GroupId) {
+    pub(crate) fn wake_up(&mut self, group: GroupId) {
         let Some(known) = self.groups.get_mut(&group) else { return };
         let quiesced = known.quiesced.take();
         if known.notice.is_none() {
@@ -269,7 +273,7 @@ impl FailureDetector {
     }
 
     /// Forgets the node on this server, which has stopped. Another one may replace it.
-    pub fn leave(&mut self, group: GroupId) {
+    pub(crate) fn leave(&mut self, group: GroupId) {
         self.wake_up(group);
         self.groups.remove(&group);
     }

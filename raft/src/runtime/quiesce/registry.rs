@@ -58,7 +58,7 @@ impl<N: SignalSink> Registration<N> {
         Self { group, registry: Arc::clone(registry), node }
     }
 
-    /// See [`Effects::with_failure_detector`](crate::runtime::main_loop::Effects::with_failure_detector).
+    /// Calls `ask` with the node's group and the failure detector.
     pub(crate) fn ask<T>(&self, ask: impl FnOnce(GroupId, &mut FailureDetector) -> T) -> T {
         ask(self.group, &mut self.registry.detector.lock())
     }

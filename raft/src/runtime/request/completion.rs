@@ -25,7 +25,7 @@ use crate::runtime::{clock::SystemClock, request::metrics::RequestMetrics};
 ///
 /// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its client is
 /// told that the node has stopped.
-pub struct Completion<T> {
+pub(crate) struct Completion<T> {
     client: ReplySender,
     response: PhantomData<fn(T)>,
 }
@@ -33,7 +33,7 @@ pub struct Completion<T> {
 /// A client that waits for the outcome of its requests, with responses of any type.
 ///
 /// Requests that a client has made together share one `ReplySender`. If some of them end before the others, it is split.
-pub struct ReplySender {
+pub(crate) struct ReplySender {
     /// `None` after the client was told.
     receiver: Option<Receiver>,
     /// Whether the command was proposed, so that it may take effect.
@@ -73,7 +73,7 @@ trait AnyBatchCompletion: Any + Send + Sync {
 
 impl<T: Send + 'static> Completion<T> {
     /// Returns a ticket for the client, and the completion that fills it.
-    pub fn ticket() -> (Self, Ticket<T>) {
+    pub(crate) fn ticket() -> (Self, Ticket<T>) {
         let (ticket, slot) = Ticket::new();
         (Self::of(slot), ticket)
     }
@@ -87,7 +87,7 @@ impl<T: Send + 'static> Completion<T> {
     }
 
     /// Returns a completion that calls `callback` with the outcome. A panic of the callback does not affect the node.
-    pub fn callback(callback: impl FnOnce(Outcome<T>) + Send + 'static) -> Self {
+    pub(crate) fn callback(callback: impl FnOnce(Outcome<T>) + Send + 'static) -> Self {
         Self::of(Slot::with_callback(callback))
     }
 
@@ -103,7 +103,7 @@ impl<T: Send + 'static> Completion<T> {
 
     /// Tells the client the outcome. If this stands for many requests, all of them get the same outcome, which cannot
     /// be [`Applied`](Outcome::Applied).
-    pub fn complete(self, outcome: Outcome<T>) {
+    pub(crate) fn complete(self, outcome: Outcome<T>) {
         match outcome {
             Outcome::Applied(response) => {
                 drop(self.respond(&mut iter::once(response), &SystemClock::new()));

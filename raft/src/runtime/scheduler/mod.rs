@@ -111,11 +111,12 @@ pub(super) trait Runnable: Send + Sync {
 
 /// Has a main loop run. Clones refer to the same loop.
 #[derive(Clone)]
-pub struct LoopWaker(Option<Arc<dyn Runnable>>);
+pub(crate) struct LoopWaker(Option<Arc<dyn Runnable>>);
 
 impl LoopWaker {
-    /// Does nothing when it is called. For the simulator and for tests, which run the loop themselves.
-    pub const NOOP: Self = Self(None);
+    /// Does nothing when it is called. For tests, which run the loop themselves.
+    #[cfg(test)]
+    pub(crate) const NOOP: Self = Self(None);
 
     pub(super) fn of(runnable: Arc<dyn Runnable>) -> Self {
         Self(Some(runnable))

@@ -8,7 +8,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use proptest::{collection::vec, prelude::*, test_runner::TestRunner};
+use proptest::{
+    collection::vec,
+    prelude::*,
+    test_runner::{RngAlgorithm, TestRng, TestRunner},
+};
 
 use super::{
     super::{SessionCommand, SessionId, SessionOptions, SessionResponse},
@@ -248,7 +252,9 @@ fn each_command_takes_effect_once_at_most_and_copies_are_answered_as_the_first()
         world.check_effects()
     };
     let config = ProptestConfig { cases: 1_000, source_file: Some(file!()), ..ProptestConfig::default() };
-    TestRunner::new(config).run(&vec(step(), 1..300), run).unwrap();
+    TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha))
+        .run(&vec(step(), 1..300), run)
+        .unwrap();
     for eviction in [Eviction::TooManySessions, Eviction::TooManyRecords, Eviction::LargeResponse] {
         let count = tested.borrow().iter().filter(|tested| **tested == eviction).count();
         println!("{count} commands came again after {eviction:?}");

@@ -18,7 +18,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// One message.
     Message = 1,
     /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
@@ -104,16 +104,16 @@ pub(super) fn take_group(frame: &mut Frame, kind: Kind) -> Option<GroupId> {
 
 /// A received frame.
 #[derive(Debug)]
-pub struct Frame {
+pub(crate) struct Frame {
     /// The kind of the frame.
-    pub kind: Kind,
+    pub(crate) kind: Kind,
     /// The data after the header.
-    pub body: Bytes,
+    pub(crate) body: Bytes,
 }
 
 /// Why no frame could be read.
 #[derive(thiserror::Error)]
-pub enum FrameError {
+pub(crate) enum FrameError {
     /// The connection was closed, or reading from it failed.
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
@@ -141,14 +141,14 @@ pub enum FrameError {
 quorate_consensus::debug_as_display!(FrameError);
 
 /// Reads frames from a connection.
-pub struct FrameReader<R> {
+pub(crate) struct FrameReader<R> {
     reader: BufReader<R>,
     max_bytes: usize,
 }
 
 impl<R: Read> FrameReader<R> {
     /// Creates a reader that accepts frames with a body of at most `max_bytes`.
-    pub fn new(reader: R, max_bytes: usize) -> Self {
+    pub(crate) fn new(reader: R, max_bytes: usize) -> Self {
         let buffer_bytes = BUFFER_BYTES.min(max_bytes.saturating_add(HEADER_LENGTH));
         Self { reader: BufReader::with_capacity(buffer_bytes, reader), max_bytes }
     }
@@ -168,7 +168,7 @@ impl<R: Read> FrameReader<R> {
     }
 
     /// Waits for the next frame.
-    pub fn read_next(&mut self) -> Result<Frame, FrameError> {
+    pub(crate) fn read_next(&mut self) -> Result<Frame, FrameError> {
         let mut header = [0; HEADER_LENGTH];
         self.reader.read_exact(&mut header)?;
         let [a, b, c, d, lengths @ .., kind] = header;
@@ -257,7 +257,7 @@ pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind, tail: Option<(&Ha
 }
 
 /// Appends a complete frame to `buffer`.
-pub fn put(buffer: &mut BytesMut, kind: Kind, body: &[u8]) {
+pub(crate) fn put(buffer: &mut BytesMut, kind: Kind, body: &[u8]) {
     buffer.reserve(HEADER_LENGTH + body.len());
     let start = begin(buffer);
     buffer.put_slice(body);

@@ -46,6 +46,11 @@ fn main_prints_the_words_of_an_error() {
     let config = || Config::new(NodeId(1), 1);
     let options = Options { max_pending_requests: 0, ..Options::default() };
     assert_eq!(of_start(config(), options), "max_pending_requests is 0: give it at least one");
+    let options =
+        Options { request_timeout: Some(std::time::Duration::from_millis(999)), ..Options::default() };
+    let advice =
+        "request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
+    assert_eq!(of_start(config(), options), advice);
     let nobody = Config { id: NodeId(0), ..config() };
     assert_eq!(of_start(nobody, Options::default()), "a node's id cannot be 0: number nodes from 1");
     let error = OpenError::SegmentSize(1);

@@ -66,7 +66,7 @@ fn the_group_goes_on_without_its_leader_and_takes_it_up_again() {
 #[test]
 fn a_leader_that_is_cut_off_leaves_nobody_waiting() {
     let mut options = options();
-    options.overrides.unknown_after_ticks = Some(20);
+    options.request_timeout = Some(options.tick * 20);
     let cluster = Cluster::start(3, options);
     let first = cluster.leader();
     cluster.apply(first, "before");

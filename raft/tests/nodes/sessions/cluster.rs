@@ -77,13 +77,13 @@ impl Cluster {
         *starts += 1;
         // The ticks are short, but the election timeout is still long enough for a busy machine. There are many
         // snapshots, so that the data of sessions often have to be restored from them.
-        let mut options = Options {
+        let options = Options {
             tick: Duration::from_millis(20),
+            request_timeout: Some(Duration::from_millis(400)),
             compact_after_bytes: 2_000,
             keep_entries: 10,
             ..Options::default()
         };
-        options.overrides.unknown_after_ticks = Some(20);
         let node = Node::start(
             Config::new(id, *starts),
             options,

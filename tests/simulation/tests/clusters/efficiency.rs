@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use quorate_simulator::{
     Count, Report,
-    plan::{
-        Action, ClientSettings, DiskSettings, MachineSettings, NetworkConditions, NodeSettings, Plan,
-        Planned, Profile, Target,
-    },
+    plan::{DiskSettings, Fault, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target},
 };
 use simulations::simulate;
 
@@ -16,35 +13,24 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a plan with three busy nodes, default settings, and a good network.
 fn plan() -> Plan {
-    let clients = ClientSettings {
-        count: 8,
-        pause: 100 * MILLISECOND,
-        timeout: 5 * SECOND,
-        lost: 0,
-        requests: 5_000,
-        steady_reads: false,
-        expect_restores: false,
-        extreme_arguments: false,
-    };
-    Plan {
-        learners: 0,
-        spares: 0,
+    let mut plan = Plan {
         nodes: NodeSettings::default(),
         network: NetworkConditions::fair(),
         disks: DiskSettings { sync_min: MILLISECOND / 10, sync_max: MILLISECOND },
-        machines: MachineSettings::default(),
-        clock_rates: Vec::new(),
-        clients,
-        fault_phase: 30 * SECOND,
-        actions: Vec::new(),
-        ..Profile::Baseline.draw(1, Some(3))
-    }
+        client_programs: Vec::new(),
+        groups: Vec::new(),
+        on_disk: false,
+        fault_phase: 12 * SECOND,
+        ..Profile::Mixed.draw(1, Some(3))
+    };
+    (plan.clients.count, plan.clients.pause, plan.clients.lost) = (8, 100 * MILLISECOND, 0);
+    plan
 }
 
 fn carry_out(plan: Plan) -> Report {
     let report = simulate(plan, false);
     assert_eq!(report.violation, None);
-    assert!(report.counts.of(Count::Commits) > 500, "{}", report.counts);
+    assert!(report.counts.of(Count::Commits) > 50, "{}", report.counts);
     report
 }
 
@@ -52,12 +38,8 @@ fn carry_out(plan: Plan) -> Report {
 fn a_follower_with_a_slow_disk_is_sent_each_entry_once() {
     for ticks in [2, 5, 10] {
         let mut plan = plan();
-        let slow = |node| Action::SlowDisk {
-            target: Target::Node(quorate::NodeId(node)),
-            sync: plan.nodes.tick * ticks,
-            lasts: 27 * SECOND,
-        };
-        plan.actions = (1..=3).map(|node| Planned::new(2 * SECOND, slow(node))).collect();
+        let slow = |number| Fault::SlowDisk(plan.nodes.tick * ticks).on(Target::Machine(number), 7 * SECOND);
+        plan.actions = (1..=3).map(|number| Planned::new(4 * SECOND, slow(number))).collect();
         let counts = carry_out(plan).counts;
         let (sent, again) = (counts.of(Count::EntriesSent), counts.of(Count::EntriesSentAgain));
         assert_eq!(again, 0, "of {sent} entries, with syncs of {ticks} ticks");

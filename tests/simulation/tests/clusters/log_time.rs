@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use quorate::Replicated;
 use quorate_simulator::{
     Faults, Random, Simulation,
-    plan::{Action, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
+    plan::{Action, Fault, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
     run,
     typed::{Done, Step, TypedWorkload, typed},
 };
@@ -109,15 +109,13 @@ fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
 /// time has fallen behind by `loss`.
 fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
     let mut plan = Plan {
-        learners: 0,
         spares: 0,
         nodes: NodeSettings::default(),
         network: NetworkConditions::fair(),
-        clock_rates: Vec::new(),
         groups: Vec::new(),
         fault_phase: 75 * SECOND,
         actions: actions.into_iter().map(|(second, action)| Planned::new(second * SECOND, action)).collect(),
-        ..Profile::Baseline.draw(1, Some(3))
+        ..Profile::Mixed.draw(1, Some(3))
     };
     (plan.clients.count, plan.clients.pause, plan.clients.requests) = (1, SECOND, 10_000);
     let timing = Timing { quiet: 5 * SECOND..70 * SECOND, loss: Some(loss), readings: Vec::new() };
@@ -125,7 +123,7 @@ fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
 }
 
 fn crash(target: Target, down: Duration) -> Action {
-    Action::Crash { target, power: PowerLoss::Whole, down }
+    Fault::Crash(PowerLoss::Whole).on(target, down)
 }
 
 #[test]
@@ -142,7 +140,7 @@ fn a_change_of_leader_loses_no_more_than_the_time_without_one() {
 #[test]
 fn the_time_in_which_all_nodes_are_down_does_not_count_and_the_time_before_it_does() {
     let (down, election, refresh) = (13 * SECOND, 3 * SECOND, 5 * SECOND);
-    check_loss(vec![(50, Action::CrashAll { down })], down / 2..down + election + refresh);
+    check_loss(vec![(50, Fault::CrashAll.on(Target::Leader, down))], down / 2..down + election + refresh);
 }
 
 #[test]

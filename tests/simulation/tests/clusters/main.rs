@@ -1,6 +1,6 @@
 //! Runs simulated clusters. They are a single program, so that no processor is idle while the longest test ends.
 //!
-//! `QUORATE_SEEDS` sets the number of seeds. For [`servers`], this is the number for each profile.
+//! `QUORATE_SEEDS` sets the number of seeds of each profile.
 
 #![expect(
     clippy::expect_used,
@@ -12,10 +12,9 @@
 
 mod efficiency;
 mod log_time;
+mod plans;
 mod planted;
 mod seeds;
-mod servers;
-mod tla;
 
 use std::{env, fs, path::Path};
 

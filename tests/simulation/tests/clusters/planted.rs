@@ -6,7 +6,7 @@ use std::{fs, path::Path, sync::atomic::AtomicBool};
 
 use quorate_simulator::{
     Violation,
-    plan::{Action, Plan, Profile},
+    plan::{Action, Fault, Plan, Profile},
 };
 use simulations::{
     attempt::Simulate,
@@ -17,9 +17,10 @@ use simulations::{
 };
 
 /// Runs a few seeds with a planted bug in two threads. Returns the summary and the output.
-fn run(simulate: Simulate, profile: Profile, store: &Path) -> (Summary, String) {
-    let cases = Cases { from: 1, profiles: vec![profile], voters: vec![3] };
-    let batch = Batch { cases, limits: Limits { seeds: Some(6), time: None }, jobs: 2 };
+fn run(simulate: Simulate, seeds: u64, store: &Path) -> (Summary, String) {
+    let cases = Cases { from: 1, profiles: vec![Profile::Mixed], voters: vec![3] };
+    let batch =
+        Batch { cases, limits: Limits { seeds: Some(seeds), time: None }, jobs: 2, keeps_going: false };
     let mut told = Vec::new();
     let summary = batch.run(simulate, store, &AtomicBool::new(false), &mut told).unwrap();
     let told = String::from_utf8(told).unwrap();
@@ -37,9 +38,9 @@ fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
 
 #[test]
 #[ignore = "slow without optimization: `cargo test-simulations` runs it"]
-fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_bootstrap_again() {
+fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_repeated() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::another_after_restart, Profile::Mixed, store.path());
+    let (summary, told) = run(workload::another_after_restart, 3, store.path());
     assert!(summary.violations() > 0);
     let (folder, plan) = stored(store.path());
 
@@ -47,17 +48,12 @@ fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_bootstra
     assert!(original.actions.len() > 2 * plan.actions.len(), "{plan:#?}");
     assert!((1..=6).contains(&plan.actions.len()), "{:#?}", plan.actions);
     let restarts = |action: &Action| {
-        matches!(
-            action,
-            Action::Crash { .. }
-                | Action::CrashAll { .. }
-                | Action::FailSync { .. }
-                | Action::FillDisk { .. }
-                | Action::Upgrade { .. }
-        )
+        use Fault::{Crash, CrashAll, CrashInWrite, FailSync, Stop};
+        matches!(action, Action::Fault { fault: Crash(_) | CrashAll | CrashInWrite(_) | FailSync | Stop, .. })
+            || matches!(action, Action::Admin { interrupt, .. } if !interrupt.is_zero())
     };
     assert!(plan.actions.iter().any(|planned| restarts(&planned.action)), "{:#?}", plan.actions);
-    for file in ["violation.json", "trace.txt", "trace.script", "trace.html", "replay.txt"] {
+    for file in ["violation.json", "trace.txt", "trace.html", "replay.txt"] {
         assert!(fs::metadata(folder.join(file)).unwrap().len() > 0, "{file}");
     }
     assert!(told.contains(&format!("cargo simulate --plan {}", folder.join("plan.json").display())));
@@ -82,12 +78,12 @@ fn repeat(folder: &Path) {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn a_panic_is_found_like_any_broken_promise() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::panics, Profile::Baseline, store.path());
-    // In some of the six simulations, the sum stays too small.
+    let (summary, told) = run(workload::panics, 3, store.path());
     let found = summary.violations();
-    assert!(found >= 4, "{told}");
+    assert_eq!(found, 3, "{told}");
     assert!(told.contains("absence of panics is violated") && told.contains("is too much"), "{told}");
     assert!(told.contains("planted/workload.rs:"), "where it panicked: {told}");
     assert_eq!(fs::read_dir(store.path()).unwrap().count(), 1, "the others violate the same guarantee");
@@ -98,9 +94,10 @@ fn a_panic_is_found_like_any_broken_promise() {
 }
 
 #[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 fn a_workload_that_is_not_deterministic_is_found() {
     let store = tempfile::tempdir().unwrap();
-    let (summary, told) = run(workload::remembers, Profile::Baseline, store.path());
+    let (summary, told) = run(workload::remembers, 1, store.path());
     assert_eq!(summary.violations(), 1, "the first seed of a batch is run twice");
     assert!(told.contains(Violation::DETERMINISM), "{told}");
 }
@@ -120,7 +117,7 @@ fn a_file_that_holds_no_plan_is_refused_with_what_to_do() {
     assert!(refusal("{").contains("is no plan"));
     assert!(refusal("{\"seed\": 1}").contains("missing field"));
     let refused = refusal(&serde_json::to_string(&voterless).unwrap());
-    assert!(refused.contains("voters is 0: make it 1 to 100"), "{refused}");
+    assert!(refused.contains("voters is 0: make it 1 to 32"), "{refused}");
 
     let refused = replay(simulations::simulate, &folder.path().join("none"), false, &mut Vec::new());
     assert!(refused.unwrap_err().to_string().contains("give --plan the plan.json of a violation"));

@@ -62,7 +62,7 @@ impl SpecificationTracer {
             Call::Step { envelope, .. } => self.receive(envelope, node)?,
             Call::Change(change) => {
                 let server = &mut self.server;
-                server.config = membership::changed(&server.config, change);
+                server.config = membership::changed(&server.config, &change.change);
                 let config = &server.config;
                 server.match_index.retain(|follower, _| config.contains(*follower));
             }
@@ -74,6 +74,7 @@ impl SpecificationTracer {
                 }
             }
             Call::Applied(_) | Call::Other => {}
+            Call::Added | Call::Released(_) => return Ok(()),
         }
         self.move_by_itself(node, last)?;
         self.leader = node.leader();

@@ -2,61 +2,248 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `nodes` | the configuration of the nodes |
-//! | `conditions` | the conditions of network, disks, state machines and clients |
-//! | `action_mix` | which actions a profile contains, and how often |
-//! | `schedule` | the actions and their times |
-//! | `members` | which nodes can be added and removed |
-//! | `clock_drift` | how much the rates of clocks may differ |
-//! | `groups` | further groups on the same machines |
-//! | `liveness_phase` | how long the cluster has to recover |
-//! | `servers` | plans for whole servers |
+//! | `actions`, `corruption` | the actions that a profile is about |
+//! | `faults` | the faults that all profiles have: each seed turns a random subset on |
+//! | `settings` | the configuration of the nodes |
 
-mod action_mix;
-mod clock_drift;
-mod conditions;
-mod groups;
-mod liveness_phase;
-mod members;
-mod nodes;
-mod schedule;
-mod servers;
+#![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
+
+mod actions;
+mod corruption;
+mod faults;
+pub(super) mod settings;
 
 use std::time::Duration;
 
-use super::{Plan, Profile};
-use crate::{counts::Count, random::Random};
+use self::actions::{Drawing, Kind};
+use crate::{
+    counts::Count,
+    plan::{
+        Action, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, DiskSettings, GroupSettings,
+        NetworkConditions, Plan, Profile,
+    },
+    random::Random,
+};
 
-use action_mix::ActionMix;
+/// The numbers of initial members. Each is as likely as it is often in this list.
+const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
-/// The numbers of voters, if the caller does not choose one. Each is as likely as it is often in this list.
-const VOTERS: [u64; 12] = [3, 3, 3, 3, 3, 5, 5, 5, 1, 2, 4, 7];
+/// The time in which servers must settle when nothing fails any more. They wait up to ten seconds for each other's
+/// answers, and operators may need several attempts.
+const LIVENESS_PHASE: Duration = Duration::from_secs(120);
+
+/// Returns the kinds of actions of a profile, each with its weight.
+#[rustfmt::skip]
+const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
+    use Kind::{
+        CancelReplace, Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Health, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, Renumber, RestartAll, RestoreBackup, RestoreDirectory,
+        Roles, ServerOp, SlowQuery, Transfer,
+    };
+    match profile {
+        Profile::Bootstrap => {
+            &[(Process, 7), (Network, 2), (Empty, 3), (OmitInitialMember, 2), (RestoreDirectory, 1), (Join, 1)]
+        }
+        Profile::Clients => &[
+            (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
+            (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
+            (Overload, 2),
+            (Renumber, 2), (Roles, 2),
+            (Kind::GreedyClient, 2), (Kind::BlockLog, 2),
+        ],
+        Profile::Disasters => &[
+            (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
+            (GroupOp, 1), (Move, 1), (Renumber, 1), (Roles, 3),
+        ],
+        Profile::Sharded => &[
+            (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
+            (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
+            (CancelReplace, 2), (Overload, 1), (Health, 3),
+        ],
+        Profile::Bugs => &[
+            (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
+            (Roles, 2),
+        ],
+        Profile::Damage => &[
+            (Kind::Corrupt, 18), (Process, 6), (Network, 4), (RestartAll, 1), (ServerOp, 5), (GroupOp, 2), (Roles, 2), (Outage, 1),
+            (Damage, 1), (Move, 1),
+        ],
+        Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::Endure, 3), (Kind::CatchUp, 1)],
+        Profile::Nodes => &[(Transfer, 2), (Roles, 1)],
+        Profile::Membership => &[
+            (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
+            (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
+            (Health, 4),
+        ],
+    }
+}
+
+/// Returns the events that must have happened at least once over enough seeds.
+pub(super) fn expected(profile: Profile) -> Vec<Count> {
+    let own: &[Count] = match profile {
+        Profile::Mixed => &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards],
+        Profile::Bootstrap => &[Count::AdviceTaken],
+        Profile::Membership => &[
+            Count::ServersJoined,
+            Count::ServersRemoved,
+            Count::ServersReplaced,
+            Count::AddressesRotated,
+            Count::ReadReplicasJoined,
+            Count::Promotions,
+            Count::Demotions,
+            Count::OperationsRepeated,
+        ],
+        Profile::Clients => &[
+            Count::CommandsUnknown,
+            Count::ConnectionsBroken,
+            Count::ChangesTold,
+            Count::RequestsForbidden,
+            Count::ForeignServers,
+            Count::GreedyClients,
+        ],
+        Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
+        Profile::Sharded => &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved],
+        Profile::Bugs => &[Count::DifferencesFound, Count::Rebuilds, Count::Skips],
+        Profile::Damage => &[
+            Count::BitsFlipped,
+            Count::PagesZeroed,
+            Count::PagesUnreadable,
+            Count::EntriesDamaged,
+            Count::SnapshotsDamaged,
+            Count::AllCopiesReplaced,
+            Count::WaitsForCopy,
+        ],
+        Profile::Nodes => {
+            &[Count::MessagesLost, Count::MessagesDoubled, Count::MessagesOvertaken, Count::ConfChanges]
+        }
+    };
+    [&[Count::Leaders, Count::Commits, Count::Commands], own].concat()
+}
 
 /// Returns the plan of a profile for this seed.
-pub(super) fn draw(profile: Profile, seed: u64, voters: Option<u64>) -> Plan {
-    if Profile::SERVERS.contains(&profile) {
-        return servers::draw(profile, seed, voters);
+pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
+    let mut random = Random::new(seed, &format!("servers of {profile}"));
+    let drawn = INITIAL_MEMBERS[random.index(INITIAL_MEMBERS.len())];
+    let voters = initial_members.unwrap_or(if profile == Profile::Mixed { 3 } else { drawn }).max(1);
+    let seconds = if profile == Profile::Bootstrap { (3, 10) } else { (8, 20) };
+    let is_on_disk = profile != Profile::Bootstrap && random.per_mille(300);
+    let clients = draw_clients(profile, &mut random);
+    let mut plan = Plan {
+        seed,
+        profile: profile.name().to_owned(),
+        voters,
+        spares: if profile == Profile::Bootstrap { 1 } else { 3 },
+        nodes: settings::draw(seed, voters, &mut random),
+        network: draw_network(profile, &mut random),
+        disks: DiskSettings {
+            sync_min: Duration::from_micros(100),
+            sync_max: Duration::from_millis(1 + random.below(5)),
+        },
+        on_disk: is_on_disk,
+        client_programs: (0..clients.count).map(|_| draw_program(profile, &mut random)).collect(),
+        clients,
+        fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
+        liveness_phase: LIVENESS_PHASE,
+        bare_nodes: profile == Profile::Nodes,
+        keeps_guard: Random::new(seed, "guards").per_mille(500),
+        secrets: Random::new(seed, "secrets").per_mille(500),
+        groups: draw_groups(profile, voters, &mut random),
+        actions: Vec::new(),
+    };
+    let mut guards = Random::new(seed, "guards of groups");
+    plan.groups.iter_mut().for_each(|group| group.keeps_guard = guards.per_mille(150));
+    let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
+    let mut actions = Vec::new();
+    for _ in 0..3 + random.below(10) {
+        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
+        let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
+        let at = random.duration(Duration::ZERO, latest);
+        let [first, second] = [(); 2].map(|()| kinds[random.index(kinds.len())]);
+        let kind = if is_likely_possible(first, &plan) { first } else { second };
+        let group = if matches!(kind, Kind::GroupOp | Kind::MoveReplicas | Kind::Outage | Kind::Quiet) {
+            (1 + random.index(plan.groups.len())).min(plan.groups.len())
+        } else {
+            random.index(plan.groups.len() + 1)
+        };
+        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group }.draw(kind);
     }
-    let mut random = Random::new(seed, "plan");
-    let mix = ActionMix::of(profile);
-    let drawn = VOTERS[random.index(VOTERS.len())];
-    let usual = if profile == Profile::Mixed { 3 } else { drawn };
-    let mut plan = conditions::draw(profile, seed, &mut random, voters.unwrap_or(usual).max(1));
-    plan.fault_phase = random.duration(mix.fault_phase.0, mix.fault_phase.1);
-    let clocks = clock_drift::Clocks::of(&plan);
-    plan.clock_rates = clocks.draw_rates(profile, &mut random, plan.voters);
-    plan.actions = schedule::draw(&plan, &mix, &clocks, &mut random);
-    plan.liveness_phase = liveness_phase::time(&plan);
-    groups::draw(profile, &mut plan);
+    // Damage meets the actions of every profile.
+    if random.per_mille(300) && !plan.bare_nodes {
+        let at = random.duration(Duration::ZERO, plan.fault_phase);
+        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
+    }
+    if actions.iter().any(|planned| planned.action == Action::CatchUp) {
+        plan.on_disk = false;
+        plan.nodes = settings::for_catching_up();
+    }
+    actions.extend(faults::draw(profile, &plan));
+    actions.sort_by_key(|planned| planned.at);
+    plan.actions = actions;
     plan
 }
 
-/// Returns the events that must have happened at least once over enough seeds of a profile.
-pub(super) fn expected(profile: Profile) -> Vec<Count> {
-    if Profile::SERVERS.contains(&profile) {
-        return servers::expected(profile);
+/// Returns whether the initial cluster is large or small enough for an action. If not, it is drawn less often.
+fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
+    let smallest = plan.groups.iter().map(|group| group.voters.len() as u64).filter(|size| *size > 0);
+    match kind {
+        Kind::Empty | Kind::Damage | Kind::RestoreDirectory => smallest.fold(plan.voters, u64::min) >= 3,
+        Kind::OmitInitialMember => plan.voters >= 3,
+        Kind::Rebuild | Kind::Diverge => plan.voters >= 2,
+        Kind::Migrate => plan.voters <= plan.spares,
+        _ => true,
     }
-    ActionMix::of(profile).expected(profile)
+}
+
+fn draw_network(profile: Profile, random: &mut Random) -> NetworkConditions {
+    let delay_max = Duration::from_millis(1 << random.below(6));
+    let mut chance = || if random.per_mille(300) { 1 << random.below(6) } else { 0 };
+    let lost = chance();
+    let (doubled, overtaken) = if profile == Profile::Nodes { (4 * chance(), 4 * chance()) } else { (0, 0) };
+    NetworkConditions { delay_max, lost, doubled, overtaken, ..NetworkConditions::fair() }
+}
+
+fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
+    let is_busy = matches!(profile, Profile::Mixed | Profile::Clients | Profile::Disasters | Profile::Nodes);
+    ClientSettings {
+        count: 1 + random.index(if is_busy { 4 } else { 2 }),
+        pause: random
+            .duration(Duration::from_millis(50), Duration::from_millis(if is_busy { 300 } else { 1_000 })),
+        timeout: random.duration(Duration::from_secs(1), Duration::from_secs(10)),
+        lost: [0, 10, 50, 100][random.index(4)],
+        requests: 400,
+        expect_restores: false,
+        extreme_arguments: false,
+    }
+}
+
+fn draw_program(profile: Profile, random: &mut Random) -> ClientProgram {
+    use ClientBehavior::{Brief, Forgetful, Idle, Impatient, Polling, Shared, Steady};
+    use ClientRoute::{AllAddresses, Local, OneAddress, Proxy};
+    // A polling client is most likely to reach a server of an earlier cluster.
+    let polls = random.per_mille(if profile == Profile::Disasters { 500 } else { 200 });
+    let other = [Steady, Steady, Shared, Brief, Idle, Impatient, Forgetful][random.index(7)];
+    ClientProgram {
+        behavior: if polls { Polling } else { other },
+        route: [AllAddresses, OneAddress, Proxy, Local][random.index(4)],
+    }
+}
+
+/// Draws the named groups. The servers choose where most of them run.
+fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> Vec<GroupSettings> {
+    let count = match profile {
+        Profile::Sharded => 1 + random.below(4),
+        Profile::Disasters => random.below(4),
+        Profile::Nodes => 0,
+        _ => random.below(3),
+    };
+    let mut group = || {
+        let is_placed = profile != Profile::Bootstrap && random.per_mille(500);
+        let (first, count) =
+            (random.below(initial_members), [1, 1, 2, 3, 3][random.index(5)].min(initial_members));
+        let voters = (first..first + count).filter(|_| is_placed).map(|number| 1 + number % initial_members);
+        GroupSettings { voters: voters.collect(), keeps_guard: false, is_needed: false }
+    };
+    (0..count).map(|_| group()).collect()
 }
 
 /// Returns a random duration between 0.1 and 12.8 times `usual`, on a logarithmic scale: a value from 0.1 to 0.2 is as

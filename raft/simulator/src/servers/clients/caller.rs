@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::{Consistency, typed::CallError};
+use quorate::{Consistency, internals::env::Instant, typed::CallError};
 
 use super::workload::describe;
 use crate::{
@@ -74,7 +74,9 @@ pub(in crate::servers) struct Caller {
 
 /// What was known when a request began.
 pub(super) struct Before {
-    pub(super) time: Duration,
+    time: Duration,
+    /// The same time on the clock of the client, which may be wrong.
+    pub(super) instant: Instant,
     pub(super) cluster: Option<u64>,
     latest: u64,
     seen: u64,
@@ -179,9 +181,7 @@ impl Caller {
     }
 
     pub(in crate::servers) fn next_number(&self) -> u64 {
-        let mut shared = self.context.lock();
-        shared.requests += 1;
-        shared.requests
+        self.context.next_number()
     }
 
     fn cluster_id(&self) -> Option<u64> {
@@ -193,6 +193,7 @@ impl Caller {
         let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
         let before = Before {
             time: self.context.now(),
+            instant: Instant::now(),
             cluster,
             seen,
             latest: self.context.lock().groups[self.group].history.latest,

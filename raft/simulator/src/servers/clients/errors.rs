@@ -39,7 +39,7 @@ impl Caller {
             },
             _ => false,
         };
-        let took = self.context.now().saturating_sub(before.time);
+        let took = before.instant.elapsed();
         ensure(!is_premature || took + TIMEOUT_SLACK >= self.timeout, WHOLE_TIMEOUT, || {
             format!("it has failed after {took:?} of {:?}: {error}", self.timeout)
         })

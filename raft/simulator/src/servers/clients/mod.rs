@@ -17,11 +17,10 @@ use parking_lot::Mutex;
 use quorate::{Consistency, typed::CallError};
 
 use self::caller::Step;
-pub(super) use self::{caller::Caller, one_shot::OneShot};
 use super::{
     api::{self, RemoteClient, Request},
-    faults::network::proxy_address,
     ledger::{Command, View},
+    network::proxy_address,
     program::Program,
     shared::{ClientId, Context, Probe, ProbeKind, group_name},
 };
@@ -31,6 +30,10 @@ use crate::{
     random::Random,
 };
 
+pub(super) use self::{
+    caller::Caller,
+    one_shot::{Clients, OneShot},
+};
 /// The steps of a probe. All other steps are drawn from these too.
 const STEPS: [Step; 8] = [
     Step::Query(Consistency::Local),
@@ -54,7 +57,8 @@ const BURST: usize = 1_100;
 
 /// Returns the programs of all clients of a plan, with their numbers.
 pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {
-    (0..plan.clients.count + plan.groups.iter().map(|group| group.clients).sum::<usize>())
+    let groups = if super::workload::exists() { 1 + plan.groups.len() } else { 1 };
+    (0..groups * plan.clients.count)
         .map(|number| (number, plan.client_programs.get(number).copied().unwrap_or_default()))
 }
 

@@ -1,26 +1,41 @@
-//! Programs that connect to the cluster for one task, and wait for it without a timeout.
+//! Starts the programs of remote clients: those of the plan, and those that connect to the cluster for one task.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate::typed::CallError;
 
-use super::caller::Caller;
+use super::{caller::Caller, programs, spawn_remote};
 use crate::{
-    os::{Process, Task},
+    disk::Unsynced,
+    os::{Machine, Process, Task},
+    plan::ClientRoute,
+    random::Random,
     servers::{
-        ServerCluster, Step, api,
+        api,
         history::TimeSample,
+        hosts::{Host, ip},
         ledger::View,
-        liveness::PROGRESS,
-        shared::{ClientId, group_name},
+        network::{CLIENTS, CLIENTS_BEHIND_PROXY, PROXY, run_proxy},
+        shared::{ClientId, Context, Probe, ProbeKind, group_name},
     },
 };
 
-/// Such a program while it runs.
+/// The machines of the remote clients.
+pub(in crate::servers) struct Clients {
+    context: Context,
+    /// The machine of the plan's clients, and that of those behind the proxy.
+    machines: [Machine; 2],
+    /// The operators' machine, which never fails.
+    operators: Machine,
+    /// The number of the latest probe.
+    probes: u64,
+}
+
+/// A program that has one task, and waits for it without a timeout.
 pub(in crate::servers) struct OneShot {
     pub(in crate::servers) process: Process,
-    task: Task<Result<TimeSample, CallError>>,
-    group: usize,
+    pub(in crate::servers) task: Task<Result<TimeSample, CallError>>,
+    pub(in crate::servers) group: usize,
 }
 
 impl OneShot {
@@ -40,7 +55,27 @@ impl OneShot {
     }
 }
 
-impl ServerCluster {
+impl Clients {
+    pub(in crate::servers) fn new(context: &Context, hosts: &[Host], operators: Machine) -> Self {
+        let (os, mut random) = (&context.os, Random::new(context.plan.seed, "proxy"));
+        let machines = [("clients", CLIENTS), ("outside", CLIENTS_BEHIND_PROXY)]
+            .map(|(name, number)| os.add_machine(name, ip(1, number)));
+        if programs(&context.plan).any(|(_, program)| program.route == ClientRoute::Proxy) {
+            let (proxy, rejects) =
+                (os.add_machine("proxy", ip(1, PROXY)).start_process("proxy"), random.per_mille(500));
+            for (at, host) in hosts.iter().enumerate() {
+                let (outside, server, context) = (machines[1].host(), host.machine.host(), context.clone());
+                if rejects {
+                    os.set_refusing(outside, server, true);
+                } else {
+                    os.block(outside, server);
+                }
+                proxy.spawn("listener", move || run_proxy(&context, at));
+            }
+        }
+        Self { context: context.clone(), machines, operators, probes: 0 }
+    }
+
     /// Starts a program on the operators' machine, with a client that has these addresses.
     pub(in crate::servers) fn start_one_shot(
         &self,
@@ -48,8 +83,7 @@ impl ServerCluster {
         addresses: Vec<String>,
         run: impl FnOnce(&Caller) -> Result<View, CallError> + Send + 'static,
     ) -> OneShot {
-        let (context, process) =
-            (self.context.clone(), self.operators.machine.start_process("one-shot client"));
+        let (context, process) = (self.context.clone(), self.operators.start_process("one-shot client"));
         let (cluster, incarnation) = {
             let shared = context.lock();
             (shared.cluster, shared.groups[group].incarnation)
@@ -78,27 +112,23 @@ impl ServerCluster {
         OneShot { process, task, group }
     }
 
-    /// Waits for the end of such a program. It is a violation if it fails.
-    pub(in crate::servers) fn await_one_shot(&mut self, program: OneShot, what: &str) -> Step<TimeSample> {
-        let OneShot { process, task, group } = program;
-        self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
-        let result = task.join().unwrap_or(Err(CallError::TimedOut));
-        process.kill();
-        result.map_err(|error| self.violate(group, PROGRESS, format!("{what} has failed: {error}")))
+    /// Tells all clients to send requests to these groups.
+    pub(in crate::servers) fn begin_probe(&mut self, kind: ProbeKind, groups: Vec<usize>) {
+        self.context.note(format!("the clients probe the groups {groups:?}: {kind:?}"));
+        self.probes += 1;
+        {
+            let mut shared = self.context.lock();
+            shared.probe = Some(Probe { number: self.probes, kind, groups });
+            shared.probe_results.clear();
+        }
     }
 
-    /// Runs such a program with the addresses of all servers.
-    pub(in crate::servers) fn run_one_shot(
-        &mut self,
-        group: usize,
-        what: &str,
-        run: impl FnOnce(&Caller) -> Result<View, CallError> + Send + 'static,
-    ) -> Step<TimeSample> {
-        let mut addresses = self.contact_addresses();
-        // The leader comes first, so that no other server has to forward the request.
-        let leader = self.leader_of(group).map(|at| self.hosts[at].address());
-        addresses.sort_by_key(|address| Some(address) != leader.as_ref());
-        let program = self.start_one_shot(group, addresses, run);
-        self.await_one_shot(program, what)
+    /// Starts the remote clients. If they are running, their machines lose the power first.
+    pub(in crate::servers) fn start(&self) {
+        let [inside, outside] = &self.machines;
+        for machine in [inside, outside].into_iter().filter(|machine| machine.is_on()) {
+            machine.power_off(Unsynced::Lost);
+        }
+        spawn_remote(&self.context, inside, outside);
     }
 }

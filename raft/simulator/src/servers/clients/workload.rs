@@ -22,15 +22,8 @@ const IMPATIENT: u32 = 150;
 
 /// Returns the group of the client with this number, and its number in that group. The clients of the main group come
 /// first, and then those of each named one. Returns `None` without a workload.
-pub(super) fn place(plan: &Plan, mut number: usize) -> Option<(usize, usize)> {
-    let counts = [plan.clients.count].into_iter().chain(plan.groups.iter().map(|group| group.clients));
-    for (group, count) in counts.enumerate().filter(|_| workload::exists()) {
-        match number.checked_sub(count) {
-            Some(rest) => number = rest,
-            None => return Some((group, number)),
-        }
-    }
-    None
+pub(super) fn place(plan: &Plan, number: usize) -> Option<(usize, usize)> {
+    workload::exists().then(|| (number / plan.clients.count, number % plan.clients.count))
 }
 
 /// Describes a request for the trace, with its reply if there is one.

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate::{FencingToken, LeadershipChange, NodeId};
+use quorate::{FencingToken, GroupId, LeadershipChange, NodeId};
 
 use crate::servers::{api::Handle, program::Output, shared::Context, workload};
-use crate::{checker::ONE_GUARD, counts::Count, os, random::Random, violation::ensure, workload::Leadership};
+use crate::{counts::Count, os, random::Random, typed::Leadership, violation::ensure};
+
+/// While the clocks are right, at most one node holds a guard at any moment.
+const ONE_GUARD: &str = "one leadership guard at a time";
 
 /// The longest time between two steps of a thread that holds a guard.
 const STEP_MAX: Duration = Duration::from_millis(40);
@@ -28,8 +31,8 @@ pub(in crate::servers) fn run(
         context.count(Count::Guards);
         notify(context, group, node, Leadership::Started(token), &mut random);
         while guard.is_held() {
-            if group == 0 && context.plan.has_true_clocks() {
-                check_is_latest(context, cluster, token);
+            if context.plan.has_true_clocks() {
+                check_is_latest(context, (cluster, handle.id()), token);
             }
             notify(context, group, node, Leadership::Held(token), &mut random);
             os::sleep(random.duration(Duration::from_millis(1), STEP_MAX));
@@ -39,9 +42,9 @@ pub(in crate::servers) fn run(
     }
 }
 
-/// Checks that no later guard of the main group has begun, while the one with this token is held.
-fn check_is_latest(context: &Context, cluster: u64, token: FencingToken) {
-    let latest = context.lock().latest_guards.insert(cluster, token).unwrap_or(token);
+/// Checks that no later guard of a group has begun, while the one with this token is held.
+fn check_is_latest(context: &Context, group: (u64, Option<GroupId>), token: FencingToken) {
+    let latest = context.lock().latest_guards.insert(group, token).unwrap_or(token);
     let overlap = || format!("the guard {token} is still held, but {latest} has begun");
     context.report(0, ensure(latest <= token, ONE_GUARD, overlap));
 }

@@ -1,4 +1,4 @@
-//! Runs a user's [`TypedWorkload`](crate::typed::TypedWorkload) on whole servers.
+//! Runs a user's [`TypedWorkload`](crate::typed::TypedWorkload) on the servers.
 //!
 //! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each type, and
 //! the replies to the user's clients are checked like all others.
@@ -18,13 +18,14 @@ use serde::{Deserialize, Serialize};
 
 use self::comparison::Cause;
 use super::{
-    ServerCluster, Step,
+    Step,
+    cluster::ServerCluster,
     ledger::{Contents, View},
     shared::Context,
 };
 use crate::{
     os::{self, Process},
-    plan::{Action, AdminOp, Plan, ServerAction},
+    plan::{Action, AdminOp, Plan},
     simulation::fail,
     trace::What,
     typed::{AnyState, AnyTypedWorkload, Initial},
@@ -72,26 +73,12 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
         fail("`Simulation::groups` needs a workload with `for_another_group`");
     }
     plan.groups.truncate(named);
-    if std::mem::replace(&mut plan.servers, true) {
-        plan.groups.iter_mut().for_each(|group| group.clients = plan.clients.count);
-    } else {
-        let newcomers = plan.actions.iter().filter(|planned| planned.action.newcomers().next().is_some());
-        (plan.learners, plan.spares) = (0, newcomers.count().min(4) as u64);
-        plan.liveness_phase = plan.liveness_phase.max(Plan::SERVERS_LIVENESS_PHASE);
-    }
-    // Servers depend on reads of their own. A plan for a slow network may have a read timeout that no read can meet.
-    plan.nodes.read_timeout_ticks = plan.nodes.read_timeout_ticks.max(2 * plan.nodes.election_ticks);
-    plan.machines.durable = if is_on_disk { u64::MAX } else { 0 };
+    (plan.bare_nodes, plan.keeps_guard, plan.on_disk) = (false, true, is_on_disk);
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
-        let is_kept = planned.group <= named
-            || !matches!(
-                planned.action,
-                Action::AddVoter { .. } | Action::Remove { .. } | Action::Replace { .. }
-            );
         planned.group = if planned.group <= named { planned.group } else { 0 };
-        let is_restore = matches!(planned.action, Action::Server(ServerAction::RestoreBackup { .. }));
-        is_kept && (keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores)
+        let is_restore = matches!(planned.action, Action::RestoreBackup { .. });
+        keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores
     });
     if workloads.iter().any(|workload| workload.earlier().is_some()) {
         programs::plan_rolling_update(plan);
@@ -103,16 +90,12 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
 fn keeps_commands(action: &mut Action) -> bool {
     let is_harmless = |op: &AdminOp| !matches!(op, AdminOp::CreateGroup | AdminOp::RemoveGroup);
     match action {
-        Action::CreateGroup
-        | Action::RemoveGroup
-        | Action::Server(
-            ServerAction::Disaster { .. }
-            | ServerAction::RestoreBackup { .. }
-            | ServerAction::RestartClients
-            | ServerAction::Panic { .. },
-        ) => false,
-        Action::Server(ServerAction::Admin { op, .. }) => is_harmless(op),
-        Action::Server(ServerAction::Outage { during, .. }) => {
+        Action::Disaster { .. }
+        | Action::RestoreBackup { .. }
+        | Action::RestartClients
+        | Action::Panic { .. } => false,
+        Action::Admin { op, .. } => is_harmless(op),
+        Action::Outage { during, .. } => {
             during.retain(is_harmless);
             true
         }
@@ -121,7 +104,7 @@ fn keeps_commands(action: &mut Action) -> bool {
 }
 
 /// Takes as long as a command takes on this machine now.
-fn delay() {
+pub(super) fn delay() {
     let host = Process::current().machine().host();
     let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
     if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
@@ -167,7 +150,6 @@ impl UserState {
     }
 
     pub(super) fn apply(&mut self, view: &View, command: &Bytes) -> Bytes {
-        delay();
         self.try_extreme_arguments(command);
         let reply = self.state.apply(command);
         programs::compare_reply(self.group, view, command, &reply);
@@ -233,25 +215,23 @@ impl From<(usize, Bytes)> for UserState {
     }
 }
 
-impl ServerCluster {
-    /// Lets each workload check its state in the end. The replicas must have converged.
-    pub(super) fn check_workloads(&mut self) -> Step {
-        for group in 0..=self.context.plan.groups.len() {
-            let contents = self.hosts.iter().find_map(|host| {
-                Some(host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.clone())
-            });
-            let (user, user_view) =
-                contents.map_or((None, None), |contents| (contents.user, contents.user_view));
-            let check = |state: &dyn Any| with(group, |workload| workload.check_end(state)).unwrap_or(Ok(()));
-            let checked = match (user_view, user.or_else(|| UserState::new(group))) {
-                (Some(view), _) => check(view.lock().as_any()),
-                (None, Some(user)) => check(user.state.as_any()),
-                (None, None) => break,
-            };
-            self.context
-                .report(group, checked.map_err(|what| BrokenGuarantee::new("the workload's end", what)));
-            self.tick()?;
-        }
-        Ok(())
+/// Lets each workload check its state in the end. The replicas must have converged.
+pub(super) fn check_workloads(cluster: &mut ServerCluster) -> Step {
+    for group in 0..=cluster.context.plan.groups.len() {
+        let contents = cluster.hosts.iter().find_map(|host| {
+            Some(host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.clone())
+        });
+        let (user, user_view) = contents.map_or((None, None), |contents| (contents.user, contents.user_view));
+        let check = |state: &dyn Any| with(group, |workload| workload.check_end(state)).unwrap_or(Ok(()));
+        let checked = match (user_view, user.or_else(|| UserState::new(group))) {
+            (Some(view), _) => check(view.lock().as_any()),
+            (None, Some(user)) => check(user.state.as_any()),
+            (None, None) => break,
+        };
+        cluster
+            .context
+            .report(group, checked.map_err(|what| BrokenGuarantee::new("the workload's end", what)));
+        cluster.tick()?;
     }
+    Ok(())
 }

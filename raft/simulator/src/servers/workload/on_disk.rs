@@ -105,7 +105,6 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.user()?;
         let view = self.record.contents.apply(&command);
         if let Command::User(.., command) = command {
-            super::delay();
             let reply = self.user()?.apply(&command)?;
             programs::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));

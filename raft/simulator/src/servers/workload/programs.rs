@@ -3,18 +3,21 @@
 //! The ledger has three versions, and the user's state may have any number. The ledger's first version stands for all that
 //! the earlier program knows, its second for the next one, and its third for the rest.
 
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
 
 use super::{CONTEXT, WORKLOADS, with};
 use crate::{
     os::Process,
-    plan::{Action, MachineFault, Plan, Planned, ServerAction, Target},
+    plan::{Action, Fault, Plan, Planned, Target},
     servers::ledger::{LATEST, View},
     typed::{AnyTypedWorkload, Initial},
     violation::{BrokenGuarantee, Violation, ensure},
 };
+
+/// The time after which a server starts with the later program.
+const UPGRADE_TIME: Duration = Duration::from_millis(100);
 
 /// Returns whether a workload has an earlier program.
 pub(in crate::servers) fn has_earlier() -> bool {
@@ -99,23 +102,18 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
 }
 
 fn has_upgrades(plan: &Plan) -> bool {
-    plan.actions.iter().any(|planned| {
-        matches!(
-            planned.action,
-            Action::Upgrade { .. }
-                | Action::Server(ServerAction::Machine { fault: MachineFault::Install { latest: true }, .. })
-        )
-    })
+    let is_upgrade = |action| matches!(action, &Action::Fault { fault: Fault::Install { latest: true }, .. });
+    plan.actions.iter().any(|planned| is_upgrade(&planned.action))
 }
 
 /// Lets the plan update one server after another during its fault phase, unless it has updates of its own.
 pub(super) fn plan_rolling_update(plan: &mut Plan) {
     let servers = u32::try_from(plan.voters).unwrap_or(0);
     for number in (1..=servers).filter(|_| !has_upgrades(plan)).collect::<Vec<_>>() {
-        let (at, target) =
-            (plan.fault_phase * number / (servers + 2), Target::Node(quorate::NodeId(number.into())));
+        let (at, target) = (plan.fault_phase * number / (servers + 2), Target::Machine(number.into()));
         let position = plan.actions.partition_point(|planned| planned.at <= at);
-        plan.actions.insert(position, Planned::new(at, Action::Upgrade { target }));
+        plan.actions
+            .insert(position, Planned::new(at, Fault::Install { latest: true }.on(target, UPGRADE_TIME)));
     }
 }
 

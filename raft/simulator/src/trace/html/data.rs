@@ -87,9 +87,7 @@ enum RowKind<'a> {
 
 pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     let (left_out, records) = latest(report.trace.records());
-    // Servers get their node ids when they join.
-    let others = if plan.servers { 0 } else { plan.learners + plan.spares };
-    let mut nodes: Vec<_> = (1..=plan.voters + others).map(|node| Place { group: 0, node }).collect();
+    let mut nodes: Vec<_> = (1..=plan.voters).map(|node| Place { group: 0, node }).collect();
     nodes.extend(records.clone().filter_map(|record| place(record.group, record.node)));
     nodes.sort_unstable();
     nodes.dedup();
@@ -98,12 +96,12 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
         seed: plan.seed,
         profile: &plan.profile,
         nodes,
-        clients: client_number(plan, plan.groups.len() + 1, 0),
+        clients: plan.clients.count,
         violation: report.violation.as_ref().map(broken),
         actions: plan.actions.iter().map(|at| (micros(at.at), at.action.to_string())).collect(),
         counts: counts.filter(|(_, count)| *count > 0).collect(),
         left_out,
-        records: records.map(|record| row(plan, record)).collect(),
+        records: records.map(row).collect(),
     }
 }
 
@@ -135,19 +133,12 @@ fn place(group: usize, node: Option<NodeId>) -> Option<Place> {
     node.map(|node| Place { group, node: node.0 })
 }
 
-/// Returns the number of a client on the page, where the clients of all groups are shown together.
-fn client_number(plan: &Plan, group: usize, client: usize) -> usize {
-    let before = plan.groups.iter().take(group.saturating_sub(1)).map(|group| group.clients).sum::<usize>();
-    client + if group == 0 { 0 } else { plan.clients.count + before }
-}
-
-fn row<'a>(plan: &Plan, record: &'a Record) -> Row<'a> {
-    let Record { at, group, node, what } = record;
-    let mut what = row_kind(*group, what);
-    if let RowKind::Client { client, .. } = &mut what {
-        *client = client_number(plan, *group, *client);
+fn row(record: &Record) -> Row<'_> {
+    Row {
+        at: micros(record.at),
+        node: place(record.group, record.node),
+        what: row_kind(record.group, &record.what),
     }
-    Row { at: micros(*at), node: place(*group, *node), what }
 }
 
 fn row_kind(group: usize, what: &What) -> RowKind<'_> {
@@ -166,8 +157,6 @@ fn row_kind(group: usize, what: &What) -> RowKind<'_> {
         What::Started => RowKind::Started,
         What::Stopped(text) => RowKind::Stopped { text },
         What::Paused(on) => RowKind::Paused { on: *on },
-        What::Quiesced(true) => RowKind::Action { text: "quiesces" },
-        What::Quiesced(false) => RowKind::Action { text: "wakes up" },
         What::Client { client, text } => RowKind::Client { client: *client, text },
         What::Action(text) => RowKind::Action { text },
         What::Violation(text) => RowKind::Violation { text },
@@ -188,7 +177,7 @@ mod tests {
     #[test]
     fn a_page_has_the_latest_records_and_no_end_without_a_beginning() {
         let record = |what| Record { at: Duration::ZERO, group: 0, node: Some(NodeId(1)), what };
-        let sent = |number| record(What::Sent { number, to: NodeId(2), checksum: 0, text: String::new() });
+        let sent = |number| record(What::Sent { number, to: NodeId(2), text: String::new() });
         let arrived = |number| record(What::Ended { number, fate: Fate::Arrived });
         let pairs = RECORDS_MAX as u64 / 2;
         let mut records: Vec<_> = (1..=pairs).flat_map(|number| [sent(number), arrived(number)]).collect();

@@ -203,18 +203,12 @@ class Diagram {
   }
 
   drawRequests(first, last) {
-    const { pen, layout, view, colors } = this;
-    for (const { client, node, from, to, outcome } of layout.model.requests) {
+    const { pen, layout, colors } = this;
+    for (const { client, from, to, outcome } of layout.model.requests) {
       if (to < first || from > last) continue;
-      // A real client chooses its server itself, so the trace does not know the node.
-      if (node != null && !layout.nodes.has(node)) continue;
       const x = this.right + 12 + client * CLIENT;
       const [top, bottom] = [this.yOf(from), Math.max(this.yOf(to), this.yOf(from) + 2)];
       const color = colors[OUTCOMES[outcome]];
-      if (node != null && (view.scale >= 5 || layout.isTrueToTime)) {
-        this.line(x, top, this.xOf(node), top, colors.client, 0.6, [1, 3]);
-        this.line(this.xOf(node), bottom, x, bottom, color, 0.6, [1, 3]);
-      }
       pen.fillStyle = color;
       pen.fillRect(x - 3, top, 6, bottom - top);
       this.targets.push({ record: from, x1: x, y1: top, x2: x, y2: bottom });

@@ -60,10 +60,7 @@ mod tests {
             trace.record(Duration::from_millis(number as u64), Some(NodeId(1)), what);
         }
         let (simulated, counts) = (Duration::from_secs(1), Counts::default());
-        html(
-            &Profile::Baseline.draw(7, Some(3)),
-            &Report { simulated, counts, requests: 0, trace, violation },
-        )
+        html(&Profile::Mixed.draw(7, Some(3)), &Report { simulated, counts, requests: 0, trace, violation })
     }
 
     /// Returns the data that the scripts of the page read.
@@ -86,15 +83,14 @@ mod tests {
 
     #[test]
     fn records_come_with_what_a_reader_asks_for() {
-        let sent =
-            What::Sent { number: 5, to: NodeId(2), checksum: 9, text: "n1@1 → n2 TimeoutNow".to_owned() };
-        let ended = What::Ended { number: 5, fate: Fate::Cut };
+        let sent = What::Sent { number: 5, to: NodeId(2), text: "n1@1 → n2 TimeoutNow".to_owned() };
+        let ended = What::Ended { number: 5, fate: Fate::Lost };
         let data = data_in(&page_of(vec![sent, ended], None));
         assert_eq!(data["seed"], 7);
         assert_eq!(data["nodes"], serde_json::json!([1, 2, 3]));
         assert_eq!(data["records"][0]["what"], "sent");
         assert_eq!(data["records"][0]["text"], "n1@1 → n2 TimeoutNow");
-        assert_eq!(data["records"][1]["fate"], "the link is cut");
+        assert_eq!(data["records"][1]["fate"], "lost");
         assert_eq!(data["records"][1]["at"], 1000);
     }
 

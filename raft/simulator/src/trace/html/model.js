@@ -115,36 +115,32 @@ function collectLifelines(model) {
   };
 }
 
-/** Faults and what operators do: `#3 …` begins, `#3 ends`. */
+/** The actions of the plan: `#3 in group 0: …, for 1.5s`, and perhaps `#3 is skipped: …`. */
 function collectFaults(model) {
-  const open = new Map();
+  const MICROSECONDS = { "µs": 1, ms: 1e3, s: 1e6 };
   const lanes = [];
   return {
-    record(record) {
-      if (record.what !== "action") return;
-      const [, number, words] = record.text.match(/^#(\d+) (.*)$/s) ?? [null, null, record.text];
-      const fault = open.get(number);
-      if (fault && words === "ends") {
-        fault.to = record.order;
-        open.delete(number);
-        lanes[fault.lane] = null;
-      } else if (fault) {
-        fault.steps.push(record.order);
-        if (words.startsWith("is not done")) fault.text += ` (${words.slice(3)})`;
-      } else {
-        const lasts = / for [\d.]+/.test(words);
-        const free = lanes.findIndex((taken) => !taken);
-        const lane = !lasts ? 0 : free < 0 ? lanes.length : free;
-        const begun = { number, text: words, from: record.order, to: null, lasts, lane, steps: [] };
-        model.faults.push(begun);
-        if (number !== null) open.set(number, begun);
-        if (lasts) lanes[lane] = begun;
+    record({ what, text, at, order }) {
+      lanes.forEach((fault, lane) => {
+        if (fault && at >= fault.until) [fault.to, lanes[lane]] = [order, null];
+      });
+      const [, words] = (what === "action" && text.match(/^#\d+ (.*)$/s)) || [];
+      if (!words) return;
+      const last = model.faults.at(-1);
+      if (last && words.startsWith("is skipped")) {
+        Object.assign(last, { text: `${last.text} (${words.slice(3)})`, until: at });
+        return;
       }
+      const [lasts, number, unit] = words.match(/, for ([\d.]+)(µs|ms|s)$/) ?? [];
+      const free = lanes.findIndex((taken) => !taken);
+      const lane = !lasts ? 0 : free < 0 ? lanes.length : free;
+      const fault = { text: words, from: order, to: lasts ? null : order, lasts: Boolean(lasts), lane };
+      model.faults.push(fault);
+      if (lasts) lanes[lane] = Object.assign(fault, { until: at + number * MICROSECONDS[unit] });
     },
     end(last) {
       model.faultLanes = Math.max(1, lanes.length);
-      // What has no end and lasts is on to the end.
-      for (const fault of model.faults) fault.to ??= fault.lasts ? last : fault.from;
+      for (const fault of model.faults) fault.to ??= last;
     },
   };
 }
@@ -155,7 +151,7 @@ function collectRequests(model) {
   return {
     record(record) {
       if (record.what !== "client") return;
-      const { client, node, order, text } = record;
+      const { client, order, text } = record;
       const [, outcome] = text.match(/^(?:command|query) (done|refused|unknown)/) ?? [];
       const request = asked.get(client);
       if (outcome && request) {
@@ -163,7 +159,7 @@ function collectRequests(model) {
         asked.delete(client);
         record.request = request;
       } else {
-        record.request = { client, node, from: order, to: null, outcome: "under way", text };
+        record.request = { client, from: order, to: null, outcome: "under way", text };
         asked.set(client, record.request);
         model.requests.push(record.request);
       }

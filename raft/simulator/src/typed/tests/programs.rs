@@ -115,7 +115,7 @@ fn broken(report: Report) -> Option<&'static str> {
 #[test]
 fn servers_are_updated_from_an_earlier_program_and_its_mistakes_are_found() {
     let report = update::<NO_BUG>();
-    assert_eq!((&report.violation, report.counts.of(Count::Upgrades)), (&None, 3));
+    assert_eq!((&report.violation, report.counts.executed("Fault Install")), (&None, 3));
     assert_eq!(broken(update::<FORGETS_VERSION>()), Some("compatibility of programs"));
     assert_eq!(broken(update::<CHANGES_EARLY>()), Some(Violation::EQUAL_STATES));
 }
@@ -211,12 +211,12 @@ impl TypedWorkload for Storing {
 fn a_state_on_disk_survives_a_restart_and_a_lost_disk_unless_it_forgets_something() {
     let mut plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 3).to_plan();
     (plan.nodes.compact_after_bytes, plan.nodes.keep_entries) = (500, 0);
-    let (target, down) = (crate::plan::Target::Follower, Duration::from_millis(100));
+    let (target, down) = (Target::Follower, Duration::from_millis(100));
     let simulate = |action, forgets_sum| {
         let plan = Plan { actions: vec![Planned::new(Duration::from_secs(2), action)], ..plan.clone() };
         broken(run(plan, on_disk(Storing { forgets_sum, acknowledged: 0 }), false))
     };
-    assert_eq!(simulate(Action::Wipe { target, down }, false), None);
-    assert_eq!(simulate(Action::Upgrade { target }, false), None);
-    assert_eq!(simulate(Action::Upgrade { target }, true), Some(Violation::EQUAL_STATES));
+    assert_eq!(simulate(Fault::EmptyDirectory.on(target, down), false), None);
+    assert_eq!(simulate(Fault::Stop.on(target, down), false), None);
+    assert_eq!(simulate(Fault::Stop.on(target, down), true), Some(Violation::EQUAL_STATES));
 }

@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use quorate::{NodeId, Replicated};
+use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
 use super::short;
 use crate::{
     Faults, Random, Report, Simulation, Violation,
-    plan::{Action, Planned, Target},
+    plan::{Fault, Planned, Target},
     run,
     typed::*,
 };
@@ -73,7 +73,7 @@ fn simulate(state: Versioned, actions: Vec<Planned>) -> Report {
 
 #[test]
 fn each_version_begins_once_and_before_its_commands() {
-    let upgrade = Action::Upgrade { target: Target::Node(NodeId(2)) };
+    let upgrade = Fault::Install { latest: true }.on(Target::Machine(2), Duration::from_millis(100));
     for actions in [Vec::new(), vec![Planned::new(Duration::from_millis(800), upgrade)]] {
         assert_eq!(simulate(Versioned::default(), actions).violation, None);
     }

@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// Owns the state machine, and executes the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
-pub struct Applier<S: StateMachine> {
+pub(crate) struct Applier<S: StateMachine> {
     state_machine: S,
     clients: Arc<Clients>,
     /// The responses of the current batch to commands for which clients wait.
@@ -82,7 +82,7 @@ enum Durability {
 
 /// An [`Applier`] with a state machine of any type.
 pub(crate) trait AnyApplier: Send {
-    /// Like [`Applier::run`], but continues with the backlog first. Entries and queries get the time `slice` each.
+    /// Executes the backlog, and then `jobs`. Entries and queries get the time `slice` each.
     fn run(
         &mut self,
         jobs: &mut dyn Iterator<Item = ApplyJob>,
@@ -124,12 +124,6 @@ impl<S: StateMachine> Applier<S> {
         Self { contains: last, durability, ..self }
     }
 
-    /// Returns the index of the last entry that the state machine has applied, even if it has failed since then.
-    #[must_use]
-    pub fn reached(&self) -> LogIndex {
-        LogIndex(self.reached.load(Ordering::Relaxed))
-    }
-
     /// Keeps the index of the last applied entry in `reached` from now on.
     pub(crate) fn telling(self, reached: Arc<AtomicU64>) -> Self {
         reached.fetch_max(self.contains.index.0, Ordering::Relaxed);
@@ -138,12 +132,20 @@ impl<S: StateMachine> Applier<S> {
 
     /// Returns the state machine in its current state.
     #[must_use]
-    pub fn state_machine(&self) -> &S {
+    pub(crate) fn state_machine(&self) -> &S {
         &self.state_machine
     }
 
     pub(crate) fn clients(&self) -> Arc<Clients> {
         Arc::clone(&self.clients)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn run(
+        &mut self,
+        jobs: impl IntoIterator<Item = ApplyJob>,
+    ) -> Result<ApplyReport, StopReason> {
+        self.run_for(&mut jobs.into_iter(), Duration::MAX)
     }
 
     /// Executes `jobs`, in the order in which the driver created them. Entries of adjacent jobs form one batch.
@@ -152,10 +154,6 @@ impl<S: StateMachine> Applier<S> {
     /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It is never
     /// called again after that: all further calls return the same error. The clients of these jobs get an unknown
     /// outcome.
-    pub fn run(&mut self, jobs: impl IntoIterator<Item = ApplyJob>) -> Result<ApplyReport, StopReason> {
-        self.run_for(&mut jobs.into_iter(), Duration::MAX)
-    }
-
     fn run_for(
         &mut self,
         jobs: &mut dyn Iterator<Item = ApplyJob>,
@@ -333,7 +331,7 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// # Errors
     /// [`StopReason`] if the state machine could not sync. It must not be used after that.
-    pub fn copy(&mut self, last: EntryId) -> Result<SnapshotWriter, StopReason> {
+    pub(crate) fn copy(&mut self, last: EntryId) -> Result<SnapshotWriter, StopReason> {
         self.copy_with(last, S::snapshot)
     }
 

@@ -7,7 +7,7 @@ use crate::{
 
 /// The membership that an operator asks for: see the methods of [`Handle`](crate::runtime::Handle) with the same names.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MembershipGoal {
+pub(crate) enum MembershipGoal {
     /// This node is a learner.
     AddLearner(NodeId),
     /// This node is a voter.
@@ -15,19 +15,9 @@ pub enum MembershipGoal {
     /// This node does not belong to the cluster.
     Remove(NodeId),
     /// One node replaces another in its role.
-    Replace {
-        /// The node that is removed.
-        old: NodeId,
-        /// The node that is added.
-        new: NodeId,
-    },
+    Replace { old: NodeId, new: NodeId },
     /// The cluster has exactly these members.
-    Set {
-        /// The voters.
-        voters: Vec<NodeId>,
-        /// The learners.
-        learners: Vec<NodeId>,
-    },
+    Set { voters: Vec<NodeId>, learners: Vec<NodeId> },
 }
 
 impl MembershipGoal {

@@ -129,7 +129,7 @@ impl MembershipChanges {
 impl Driver {
     /// Proposes a change of membership for a client: see
     /// [`Handle::change_membership`](crate::runtime::Handle::change_membership).
-    pub fn change_membership(&mut self, change: &ConfChange, mut completion: Completion<Membership>) {
+    pub(crate) fn change_membership(&mut self, change: &ConfChange, mut completion: Completion<Membership>) {
         let leader = self.raw.leader();
         if self.membership_changes.operation.is_some() {
             let reason = RefusalReason::Membership(MembershipError::InProgress);
@@ -146,7 +146,7 @@ impl Driver {
 
     /// Begins an operation on the membership for a client: see
     /// [`Handle::add_voter`](crate::runtime::Handle::add_voter).
-    pub fn operate(&mut self, goal: &MembershipGoal, mut completion: Completion<Membership>) {
+    pub(crate) fn operate(&mut self, goal: &MembershipGoal, mut completion: Completion<Membership>) {
         let (leader, now) = (self.raw.leader(), self.counters.ticks);
         if self.raw.role() != StateRole::Leader {
             let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
@@ -184,7 +184,7 @@ impl Driver {
 
     /// Processes one tick for all open requests.
     pub(crate) fn tick_membership_changes(&mut self) {
-        let (now, timeout) = (self.counters.ticks, self.options.unknown_after_ticks(self.election_ticks()));
+        let (now, timeout) = (self.counters.ticks, self.options.request_timeout_ticks(self.election_ticks()));
         self.membership_changes.changes.on_tick(now, timeout);
         self.advance_operation();
     }

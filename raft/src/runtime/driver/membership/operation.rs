@@ -80,7 +80,7 @@ impl Limits {
             election_ticks,
             catch_up_rounds: options.catch_up_rounds,
             catch_up_ticks: u64::from(options.catch_up_ticks),
-            change_ticks: options.unknown_after_ticks(election_ticks),
+            change_ticks: options.request_timeout_ticks(election_ticks),
         }
     }
 }

@@ -50,7 +50,7 @@ impl fmt::Debug for Export {
 }
 
 /// A request for the state machine to begin a copy.
-pub struct ExportPlan {
+pub(crate) struct ExportPlan {
     pub(crate) last: EntryId,
     pub(crate) membership: Membership,
     pub(crate) completion: Completion<Export>,
@@ -62,7 +62,7 @@ impl Driver {
     }
 
     /// Has the state copied for a client, including every command that was acknowledged before this call.
-    pub fn export(&mut self, completion: Completion<Export>) {
+    pub(crate) fn export(&mut self, completion: Completion<Export>) {
         self.export_with(Consistency::Linearizable, completion);
     }
 
@@ -75,7 +75,7 @@ impl Driver {
             self.counters.requests_refused += 1;
             return completion.complete(Outcome::refused(RefusalReason::Busy, self.raw.leader()));
         }
-        let deadline = self.counters.ticks + self.options.read_timeout_ticks(self.election_ticks());
+        let deadline = self.counters.ticks + self.options.request_timeout_ticks(self.election_ticks());
         let exports = self.exports.get_or_insert_with(|| Box::new(Queries::new()));
         exports.add((), consistency, completion.into(), deadline);
         self.schedule_exports();

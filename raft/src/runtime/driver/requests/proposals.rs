@@ -69,19 +69,19 @@ impl LeaderlessCommands {
 
 impl Driver {
     /// Proposes a command for a client.
-    pub fn propose(&mut self, command: Bytes, client: impl Into<ReplySender>) {
+    pub(crate) fn propose(&mut self, command: Bytes, client: impl Into<ReplySender>) {
         self.propose_or_wait(Commands::One(command), client.into());
     }
 
     /// Proposes commands for a client that has made them together: see
     /// [`Handle::propose_all`](crate::runtime::Handle::propose_all). `client` waits for all of them.
-    pub fn propose_all(&mut self, commands: Vec<Bytes>, client: impl Into<ReplySender>) {
+    pub(crate) fn propose_all(&mut self, commands: Vec<Bytes>, client: impl Into<ReplySender>) {
         self.propose_or_wait(Commands::Many(commands), client.into());
     }
 
     /// Proposes a command for a client if this node leads `term`: see
     /// [`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term).
-    pub fn propose_in_term(&mut self, term: Term, mut command: Bytes, client: impl Into<ReplySender>) {
+    pub(crate) fn propose_in_term(&mut self, term: Term, mut command: Bytes, client: impl Into<ReplySender>) {
         self.stamp(&mut command);
         self.propose_by(|raw| raw.propose_in_term(term, command).map(Some), client.into());
     }

@@ -188,7 +188,12 @@ impl<Q> Queries<Q> {
 impl Driver {
     /// Has the state machine answer the queries that a client has made together. `consistency` says how current the
     /// answers must be. `client` waits for all of them.
-    pub fn query(&mut self, questions: Questions, consistency: Consistency, client: impl Into<ReplySender>) {
+    pub(crate) fn query(
+        &mut self,
+        questions: Questions,
+        consistency: Consistency,
+        client: impl Into<ReplySender>,
+    ) {
         let client = client.into();
         if client.count() == 0 {
             return;
@@ -197,7 +202,7 @@ impl Driver {
             self.counters.requests_refused += 1;
             return client.fail(Outcome::refused(RefusalReason::Busy, self.raw.leader()));
         }
-        let deadline = self.counters.ticks + self.options.read_timeout_ticks(self.election_ticks());
+        let deadline = self.counters.ticks + self.options.request_timeout_ticks(self.election_ticks());
         self.queries.add(questions, consistency, client, deadline);
         if matches!(consistency, Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_)) {
             self.schedule_queries();

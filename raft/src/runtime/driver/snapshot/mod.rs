@@ -26,7 +26,7 @@ use streaming::streamed;
 pub(super) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
 
 /// The contents of a planned snapshot, and its purpose.
-pub struct SnapshotPlan {
+pub(crate) struct SnapshotPlan {
     pub(crate) last: EntryId,
     pub(super) membership: Membership,
     /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`copies`](streaming).
@@ -34,19 +34,17 @@ pub struct SnapshotPlan {
 }
 
 /// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
-pub struct SnapshotTask {
+pub(crate) struct SnapshotTask {
     plan: SnapshotPlan,
     write: SnapshotWriter,
     cancellation: Cancellation,
 }
 
 /// The result of a [`SnapshotTask`], for the [`Driver`].
-pub struct SnapshotMade {
+pub(crate) struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
     /// Whether the snapshot was not saved, but is to be sent to a follower.
     pub(crate) is_copy: bool,
-    /// The bytes that it takes to send the snapshot, if these are more than its size.
-    transfer_bytes: u64,
 }
 
 impl SnapshotPlan {
@@ -69,7 +67,7 @@ impl SnapshotTask {
     /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. A panic is returned
     /// as an error in the result.
     #[must_use]
-    pub fn run(self) -> SnapshotMade {
+    pub(crate) fn run(self) -> SnapshotMade {
         let Self { plan: SnapshotPlan { last, membership, saver }, write, cancellation } = self;
         let (write, is_copy) = (cancellation.guard(write), saver.is_none());
         let make = || match saver {
@@ -83,33 +81,26 @@ impl SnapshotTask {
         };
         let result = catch_unwind(AssertUnwindSafe(make))
             .unwrap_or_else(|payload| Err(format!("it panicked: {}", panic_message(&*payload))));
-        SnapshotMade { result, is_copy, transfer_bytes: 0 }
+        SnapshotMade { result, is_copy }
     }
 }
 
 impl SnapshotMade {
     /// Returns the result of a snapshot that could not be begun.
     pub(crate) fn failed(why: String) -> Self {
-        Self { result: Err(why), is_copy: false, transfer_bytes: 0 }
-    }
-
-    /// Has the leader keep as many entries for its followers as if sending the snapshot took so many bytes. The
-    /// simulator uses this to test long transfers with a small state.
-    #[must_use]
-    pub fn with_transfer_bytes(self, transfer_bytes: u64) -> Self {
-        Self { transfer_bytes, ..self }
+        Self { result: Err(why), is_copy: false }
     }
 }
 
 impl Driver {
     /// Takes the task to make a snapshot, if one is due. The caller must return its result with
     /// [`on_snapshot_made`](Self::on_snapshot_made). Until then, no other snapshot is begun.
-    pub fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+    pub(crate) fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
         self.snapshot_task.take().map(|task| *task)
     }
 
     /// Processes a finished snapshot: has the writer install it and compact the log.
-    pub fn on_snapshot_made(&mut self, made: SnapshotMade) {
+    pub(crate) fn on_snapshot_made(&mut self, made: SnapshotMade) {
         if self.rebuild.is_some() {
             return self.on_copy_saved(made.result);
         }
@@ -131,7 +122,7 @@ impl Driver {
         self.compaction
             .on_snapshot_size(snapshot.data.size(), self.options.overrides.snapshot_expansion_factor);
         let followers = self.raw.status().progress;
-        let bytes = snapshot.data.size().max(made.transfer_bytes);
+        let bytes = snapshot.data.size();
         let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, &self.options);
         if let Some(follower) = outrun {
             self.warn_of_slow_snapshot(follower);

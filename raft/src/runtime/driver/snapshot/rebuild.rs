@@ -38,7 +38,7 @@ use crate::{
 type RebuildCompletion = Completion<Result<(), String>>;
 
 /// What the caller of a rebuild asks of the node.
-pub struct RebuildRequest(Box<Step>);
+pub(crate) struct RebuildRequest(Box<Step>);
 
 enum Step {
     Discard { last: LogIndex, is_first: bool, completion: Completion<bool> },
@@ -64,7 +64,7 @@ pub(crate) enum Rebuild {
 }
 
 /// Has the state machine restore the copy, which is the stored snapshot now.
-pub struct RebuildJob {
+pub(crate) struct RebuildJob {
     pub(crate) snapshot: Snapshot,
     pub(crate) completion: RebuildCompletion,
 }

@@ -107,7 +107,7 @@ fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
 
 #[test]
 fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(1);
     let mut ticket = cluster.propose(1, "a");
     // The leader steps down within two election timeouts. After that, it waits for 30 more ticks.
@@ -119,7 +119,7 @@ fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
 
 #[test]
 fn i3_a_forward_that_nobody_answers_is_unknown() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(1);
     let mut ticket = cluster.propose(2, "a");
     cluster.tick(30);
@@ -206,8 +206,7 @@ fn a_command_that_a_newer_follower_passes_on_is_refused_and_those_beside_it_are_
 #[test]
 fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
     // A fifth of this is 30 ticks.
-    let request_timeout = Some(options().tick * 150);
-    let mut cluster = Cluster::new(3, &Options { request_timeout, ..options() });
+    let mut cluster = Cluster::new(3, &with_request_timeout(150));
     cluster.cut_off.extend([1, 3]);
     cluster.tick(24);
     assert_eq!(cluster.node(2).status().core.leader, None);

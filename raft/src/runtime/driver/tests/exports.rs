@@ -44,7 +44,7 @@ fn a_copy_of_a_follower_contains_all_that_was_acknowledged() {
 
 #[test]
 fn a_copy_waits_for_a_leader_and_not_for_ever() {
-    let mut cluster = Cluster::new(3, &options());
+    let mut cluster = Cluster::new(3, &with_request_timeout(50));
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
     let (mut early, mut late) = (cluster.export(2), cluster.export(3));

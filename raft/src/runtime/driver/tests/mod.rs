@@ -51,10 +51,13 @@ struct Cluster {
     is_lost: fn(&Envelope) -> bool,
 }
 
+/// Returns options with which a request waits for 100 ticks, and a command does not wait for a leader.
 fn options() -> Options {
-    let mut options = Options::default();
-    (options.overrides.unknown_after_ticks, options.overrides.read_timeout_ticks) = (Some(30), Some(50));
-    options
+    Options::default()
+}
+
+fn with_request_timeout(ticks: u32) -> Options {
+    Options { request_timeout: Some(options().tick * ticks), ..options() }
 }
 
 impl Member {
@@ -237,7 +240,7 @@ fn a_query_that_no_quorum_confirms_is_refused_in_the_end() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut query = cluster.query(1);
-    cluster.tick(50);
+    cluster.tick(100);
     assert_eq!(query.try_take(), None);
     cluster.tick(1);
     assert_eq!(query.try_take(), Some(refused(RefusalReason::ReadTimeout, None)));

@@ -6,7 +6,6 @@ use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
 use super::*;
-use crate::internals::{ApplyJob, SnapshotTask, WriteJob};
 
 /// A node whose jobs wait until the test carries them out.
 struct Slow {
@@ -66,7 +65,7 @@ impl Slow {
 
 impl Schedule {
     fn new(seed: u64) -> Self {
-        let options = Options { compact_after_bytes: 300, keep_entries: 2, ..options() };
+        let options = Options { compact_after_bytes: 300, keep_entries: 2, ..with_request_timeout(30) };
         let voters = [1, 2, 3].map(NodeId);
         let slow = |id| {
             let config = Config {

@@ -61,7 +61,7 @@ fn a_query_at_least_as_new_as_an_index_waits_for_that_and_no_leader() {
     cluster.tick(5);
     assert_eq!(behind.try_take(), answer(&["a"]));
     let mut never = cluster.query_at(3, Consistency::AtLeast(LogIndex(1_000)));
-    cluster.tick(51);
+    cluster.tick(101);
     assert_eq!(never.try_take(), Some(refused(RefusalReason::ReadTimeout, Some(1))));
 }
 

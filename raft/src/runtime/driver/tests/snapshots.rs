@@ -6,10 +6,7 @@ use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
 /// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower still needs
 /// it.
 pub(super) fn short_log() -> Options {
-    let mut options =
-        Options { compact_after_bytes: 100, keep_entries: 2, catch_up_log_bytes: 0, ..options() };
-    options.overrides.unknown_after_ticks = Some(1000);
-    options
+    Options { compact_after_bytes: 100, keep_entries: 2, catch_up_log_bytes: 0, ..options() }
 }
 
 impl Cluster {

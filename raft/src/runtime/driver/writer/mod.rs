@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Owns the storage, and executes the [`Driver`](super::Driver)'s jobs for it. It may be called on any thread.
-pub struct Writer<W: StorageWriter> {
+pub(crate) struct Writer<W: StorageWriter> {
     storage: W,
     /// Jobs that wait for room, oldest first.
     waiting: Vec<WriteJob>,
@@ -54,50 +54,44 @@ impl<W: StorageWriter> Writer<W> {
         }
     }
 
-    /// Returns the storage, for tests and the simulator.
-    pub fn storage(&self) -> &W {
-        &self.storage
-    }
-
     /// See [`StorageWriter::on_compaction_needed`].
     pub(crate) fn on_compaction_needed(&mut self, call: impl Fn() + Send + Sync + 'static) {
         self.storage.on_compaction_needed(Box::new(call));
     }
 
-    /// Returns whether [`run`](Self::run) waits for a device, so that the writer should have its own thread.
+    /// Returns whether [`sync`](Self::sync) waits for a device, so that the writer should have its own thread.
     #[must_use]
-    pub fn waits_for_device(&self) -> bool {
+    pub(crate) fn waits_for_device(&self) -> bool {
         self.storage.waits_for_device()
     }
 
-    /// Executes `jobs`, in the order in which the driver created them, with one sync for all (group commit).
+    #[cfg(test)]
+    pub(crate) fn run(
+        &mut self,
+        jobs: impl IntoIterator<Item = WriteJob>,
+    ) -> Result<WriteReport, StopReason> {
+        self.stage(jobs)?;
+        self.sync()
+    }
+
+    /// Passes `jobs` to the storage, in the order in which the driver created them. A thread that writes for several nodes
+    /// does this for all of them before the first [`sync`](Self::sync), because their storages may share one log.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage is never
+    /// used again: all further calls return the same error.
+    pub(crate) fn stage(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<(), StopReason> {
+        self.guard(|writer| writer.execute(jobs.into_iter()))
+    }
+
+    /// Makes the staged writes durable, with one sync for all (group commit), and reports all work since the last call.
     ///
     /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept until a
     /// later call.
     ///
     /// # Errors
-    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage is never
-    /// used again: all further calls return the same error.
-    pub fn run(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<WriteReport, StopReason> {
-        self.stage(jobs)?;
-        self.sync()
-    }
-
-    /// The first half of [`run`](Self::run): passes the writes to the storage. A thread that writes for several nodes
-    /// does this for all of them before the first [`sync`](Self::sync), because their storages may share one log.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run).
-    pub fn stage(&mut self, jobs: impl IntoIterator<Item = WriteJob>) -> Result<(), StopReason> {
-        self.guard(|writer| writer.execute(jobs.into_iter()))
-    }
-
-    /// The second half of [`run`](Self::run): makes the staged writes durable, and returns a report of all work since
-    /// the last one.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run).
-    pub fn sync(&mut self) -> Result<WriteReport, StopReason> {
+    /// As [`stage`](Self::stage).
+    pub(crate) fn sync(&mut self) -> Result<WriteReport, StopReason> {
         self.guard(|writer| {
             if std::mem::take(&mut writer.wants_sync) {
                 writer.make_durable()?;

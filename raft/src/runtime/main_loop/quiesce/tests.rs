@@ -5,7 +5,7 @@ mod servers;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
-use self::servers::{ELECTION_TICKS, Servers, TICK};
+use self::servers::{ELECTION_TICKS, Servers};
 use crate::{
     consensus::{Config, NodeId, StateRole},
     runtime::{
@@ -39,10 +39,8 @@ fn a_group_with_nothing_to_do_quiesces_and_goes_on_quiesced() {
     let ticks = servers.ticks();
     servers.pass(1000);
     assert_eq!(servers.ticks(), ticks, "nobody counts time");
-    assert!(
-        (0..3).all(|server| servers.is_quiesced(server)
-            && servers.process(server).senders.shared.status().is_quiesced)
-    );
+    assert!((0..3).all(|server| servers.is_quiesced(server)
+        && servers.process(server).bench.senders.shared.status().is_quiesced));
     assert_eq!(servers.leader(), Some(leader));
 }
 
@@ -80,11 +78,11 @@ fn a_question_that_the_state_machine_answers_at_once_wakes_nobody() {
 fn a_leader_whose_guard_is_held_stays_awake() {
     let (mut servers, leader) = quiesced(DEFAULT);
     let process = servers.process(leader);
-    process.senders.want_guard();
-    process.senders.control.send(Control::Quiesce(QuiesceSignal::WakeUp)).unwrap();
+    process.bench.senders.shared.want_guard();
+    process.bench.senders.control.send(Control::Quiesce(QuiesceSignal::WakeUp)).unwrap();
     servers.pass(100);
     assert!((0..3).all(|server| !servers.is_quiesced(server)));
-    assert!(servers.process(leader).main_loop.driver().guard().is_some());
+    assert!(servers.process(leader).driver().guard().is_some());
 }
 
 /// When a server dies, many groups lose their leaders at once, and the slowest election determines when all of them
@@ -101,7 +99,7 @@ fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
         servers.until_quiesced();
         // The server comes back, and receives the entries that it has missed.
         servers.start(leader);
-        let has_all = |servers: &Servers| servers.process(leader).main_loop.driver().applied.0 > 2;
+        let has_all = |servers: &Servers| servers.process(leader).driver().applied.0 > 2;
         servers.until("it catches up", has_all);
         servers.until_quiesced();
     }
@@ -121,8 +119,7 @@ fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
     for server in 0..3 {
         let (mut servers, _) = quiesced(DEFAULT);
         servers.start(server);
-        let knows_leader =
-            |servers: &Servers| servers.process(server).main_loop.driver().raw().leader().is_some();
+        let knows_leader = |servers: &Servers| servers.process(server).driver().raw().leader().is_some();
         let ticks = servers.until("it knows who leads", knows_leader);
         assert!(ticks <= 2 * ELECTION_TICKS + 2, "{ticks} ticks");
         servers.apply("more");
@@ -137,10 +134,7 @@ fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader
     servers.cuts = vec![(leader, deaf), (deaf, leader)];
     servers.pass(300);
     assert_eq!(servers.leader(), Some(leader));
-    assert_eq!(
-        servers.process(last_contact).main_loop.driver().raw().leader(),
-        Some(NodeId(leader as u64 + 1))
-    );
+    assert_eq!(servers.process(last_contact).driver().raw().leader(), Some(NodeId(leader as u64 + 1)));
     servers.cuts.clear();
     servers.until_quiesced();
 }
@@ -249,6 +243,5 @@ fn a_node_without_a_quorum_refuses_and_does_not_quiesce() {
     servers.pass(1);
     let is_refused = |outcome: &Outcome<usize>| matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader);
     assert!(ticket.try_take().as_ref().is_some_and(is_refused));
-    assert_ne!(servers.process(leader).main_loop.driver().raw().role(), StateRole::Leader);
-    assert!(servers.now > TICK);
+    assert_ne!(servers.process(leader).driver().raw().role(), StateRole::Leader);
 }

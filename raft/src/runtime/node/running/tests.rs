@@ -11,11 +11,12 @@ use crate::{
     consensus::{Config, Envelope, LogIndex, MemStorage, Message, NodeId, Term},
     runtime::{
         driver::{Driver, jobs::Questions},
-        main_loop::mailbox::{Control, PeerEvent, Request, Senders, channels},
-        node::{
+        main_loop::{
             executors::{ApplyExecutor, WriteExecutor},
+            mailbox::{Control, PeerEvent, Request, Senders, channels},
             stall_detector::StallDetector,
         },
+        metrics::NodeMetrics,
         options::Options,
         request::{
             completion::Completion,
@@ -35,9 +36,8 @@ mod notices;
 mod stalls;
 
 /// A clock that the test moves.
-#[derive(Default)]
-struct ManualClock {
-    now: Cell<Duration>,
+pub(crate) struct ManualClock {
+    pub(crate) now: Cell<Duration>,
     /// A pause of the process that begins after the next call of `now`.
     pause: Cell<Duration>,
 }
@@ -57,7 +57,7 @@ impl Clock for ManualClock {
 }
 
 #[derive(Clone, Default)]
-struct Sent(Arc<Mutex<Vec<Envelope>>>);
+pub(crate) struct Sent(pub(crate) Arc<Mutex<Vec<Envelope>>>);
 
 impl Sent {
     fn count(&self, name: &str) -> usize {
@@ -71,13 +71,14 @@ impl Transport for Sent {
     }
 }
 
-struct Bench {
-    node: Parts<MemStorage, ManualClock>,
-    senders: Senders,
-    sent: Sent,
+/// A node whose loop the test runs. It writes and applies in line.
+pub(crate) struct Bench {
+    pub(crate) node: Parts<MemStorage, ManualClock>,
+    pub(crate) senders: Senders,
+    pub(crate) sent: Sent,
 }
 
-const TICK: Duration = Duration::from_millis(50);
+pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 impl Bench {
     /// Creates node 1 of a cluster with `size` nodes.
@@ -92,11 +93,15 @@ impl Bench {
     fn with_options(size: u64, config: Config, options: &Options) -> Self {
         let mut options = Options { tick: TICK, ..options.clone() };
         (options.overrides.max_requests_per_turn, options.overrides.max_messages_per_turn) = (10, 5);
-        let storage = MemStorage::with_voters((1..=size).map(NodeId));
+        Self::open(config, &options, MemStorage::with_voters((1..=size).map(NodeId)), Duration::ZERO)
+    }
+
+    /// Starts a node at the time `now`.
+    pub(crate) fn open(config: Config, options: &Options, storage: MemStorage, now: Duration) -> Self {
         let logger = Logger::root(Discard, o!());
         let (driver, writer, applier) =
             Driver::open(config, options.clone(), Journal::default(), storage, logger.clone()).unwrap();
-        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
+        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP, Arc::new(NodeMetrics::new()));
         let sent = Sent::default();
         let effects = NodeEffects {
             transport: Box::new(sent.clone()),
@@ -105,7 +110,7 @@ impl Bench {
             writer: WriteExecutor::InLine(Box::new(writer)),
             applier: ApplyExecutor::InLine(Box::new(applier)),
             to_control: senders.control.clone(),
-            clock: ManualClock::default(),
+            clock: ManualClock { now: Cell::new(now), pause: Cell::default() },
             metrics: Arc::clone(&senders.shared.metrics),
             stall_detector: StallDetector::new(TICK, crate::health::Conditions::new(logger)),
             snapshots: BlockingPool::new("test".to_owned(), 1),
@@ -113,7 +118,7 @@ impl Bench {
             registration: None,
         };
         let node = Parts {
-            main_loop: MainLoop::new(driver, mailbox, Duration::ZERO),
+            main_loop: MainLoop::new(driver, mailbox, now),
             effects,
             request_sender: Arc::clone(&senders.requests),
             shared: Arc::clone(&senders.shared),
@@ -126,7 +131,7 @@ impl Bench {
         Self { node, senders, sent }
     }
 
-    fn turn(&mut self) {
+    pub(crate) fn turn(&mut self) {
         self.try_turn().unwrap();
     }
 
@@ -285,7 +290,7 @@ fn i3_a_request_that_is_still_queued_when_the_node_stops_is_refused() {
 fn j27_full_queue_of_messages_keeps_no_report_waiting() {
     let options = Options { compact_after_bytes: 1, ..Options::default() };
     let mut bench = Bench::with_options(1, Config::new(NodeId(1), 1), &options);
-    bench.node.main_loop.driver_mut().campaign();
+    bench.senders.control.send(Control::Campaign).unwrap();
     let heartbeat = || {
         let (from, to, term) = (NodeId(2), NodeId(1), Term::ZERO);
         PeerEvent::Message(Envelope { from, to, term, message: Bench::heartbeat() })

@@ -2,8 +2,8 @@
 
 use quorate::{
     Config,
-    Consistency::Sequential,
-    MemNetwork, MemStorage, Node, NodeId, Options,
+    Consistency::{AtLeast, Sequential},
+    LogIndex, MemNetwork, MemStorage, Node, NodeId, Options,
     client::Admin,
     server::ServerConfig,
     sessions::{Session, SessionOptions, Sessions},
@@ -82,8 +82,8 @@ fn a_server_works_whose_ticks_never_end() {
 #[test]
 fn nodes_and_sessions_work_without_limits() {
     let (id, logger) = (NodeId(1), Logger::root(Discard, o!()));
-    let mut options = Options::default();
-    options.overrides.read_timeout_ticks = Some(1);
+    let (tick, timeout) = (Duration::from_millis(10), Duration::from_millis(200));
+    let options = Options { tick, request_timeout: Some(timeout), ..Options::default() };
     let parts = || (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
 
     let (storage, transport) = parts();
@@ -91,8 +91,12 @@ fn nodes_and_sessions_work_without_limits() {
     let node = Node::start(Config::new(id, 1), options.clone(), machine, storage, transport, logger.clone())
         .unwrap();
     let words = node.handle().typed().with_timeout(MAX);
-    // The election takes longer than the node's own timeout for reads.
-    assert_eq!((words.read(|_| 1), words.call(&add("a"))), (Ok(1), Ok(1)));
+    assert_eq!(words.read(|_| 1), Ok(1));
+    // The entry for which this read waits comes after the node's own timeout.
+    let later = words.with_consistency(AtLeast(LogIndex(2)));
+    let reading = thread::spawn(move || later.read(|_| 1));
+    thread::sleep(3 * timeout);
+    assert_eq!((words.call(&add("a")), reading.join().unwrap()), (Ok(1), Ok(1)));
     assert!(words.propose(&add("a")).wait(MAX).is_ok());
     node.stop().unwrap();
 

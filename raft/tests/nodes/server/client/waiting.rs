@@ -116,15 +116,15 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let servers = addresses.each_ref().map(|address| {
         let server = server(data.path(), address).cluster(&addresses);
-        // The node itself refuses a read much sooner than the caller does.
-        server.configure(|config| config.node.overrides.read_timeout_ticks = Some(2))
+        // The node itself refuses a read sooner than the caller does.
+        server.configure(|config| config.node.request_timeout = Some(Duration::from_secs(1)))
     });
     let [first, second] = start(servers).map(|server| server.unwrap().with_timeout(PATIENCE));
     first.call(add("a")).unwrap();
     drop(second);
     wait_until("the server has lost its leader", || first.status().core.leader.is_none());
 
-    let first = first.with_timeout(Duration::from_millis(400));
+    let first = first.with_timeout(Duration::from_millis(1500));
     // On a busy machine, the timeout may pass while the last attempt is in progress.
     wait_until("the caller learns why there is no answer", || {
         let error = first.read(|words| words.0["a"]).unwrap_err();
@@ -133,7 +133,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
     let first = first.with_timeout(PATIENCE);
     thread::scope(|scope| {
         let reading = scope.spawn(|| first.read(|words| words.0["a"]));
-        thread::sleep(Duration::from_millis(400));
+        thread::sleep(Duration::from_millis(1500));
         assert!(!reading.is_finished(), "the read was given up");
         let _second = server(data.path(), &addresses[1]).start(Words::default()).unwrap();
         assert_eq!(reading.join().unwrap(), Ok(1));

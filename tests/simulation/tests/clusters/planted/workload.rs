@@ -1,17 +1,22 @@
 //! A state machine with planted bugs, and clients that do not notice them.
 
-use std::{cell::Cell, io::Read, time::Duration};
+use std::{cell::Cell, time::Duration};
 
-use bytes::Bytes;
-use quorate::{LogIndex, RestoreError, SnapshotWriter, StateMachine};
-use quorate_simulator::{Random, Report, Request, Workload, plan::Plan, run};
+use quorate::Replicated;
+use quorate_simulator::{
+    Random, Report,
+    plan::Plan,
+    run,
+    typed::{Done, Step, TypedWorkload, typed},
+};
+use serde::{Deserialize, Serialize};
 
 /// The bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Bug {
-    /// After a restart, a node counts commands as longer than they are.
+    /// After a restart, a node adds one more with each command.
     AnotherAfterRestart,
-    /// An assertion fails when the number reaches 3,000.
+    /// An assertion fails when the number reaches 300.
     Panic,
     /// Each simulation continues with the state of the one before.
     Memory,
@@ -19,17 +24,17 @@ enum Bug {
 
 /// Runs a simulation with a bug that needs a restart.
 pub(crate) fn another_after_restart(plan: Plan, keeps_records: bool) -> Report {
-    run(plan, Planted::new(Bug::AnotherAfterRestart), keeps_records)
+    run(plan, typed(Planted::new(Bug::AnotherAfterRestart)), keeps_records)
 }
 
 /// Runs a simulation with an assertion that fails.
 pub(crate) fn panics(plan: Plan, keeps_records: bool) -> Report {
-    run(plan, Planted::new(Bug::Panic), keeps_records)
+    run(plan, typed(Planted::new(Bug::Panic)), keeps_records)
 }
 
 /// Runs a simulation with a workload that is not deterministic.
 pub(crate) fn remembers(plan: Plan, keeps_records: bool) -> Report {
-    run(plan, Planted::new(Bug::Memory), keeps_records)
+    run(plan, typed(Planted::new(Bug::Memory)), keeps_records)
 }
 
 thread_local! {
@@ -40,66 +45,51 @@ thread_local! {
 /// Clients that add to a number.
 struct Planted {
     bug: Bug,
-    /// How many nodes were started.
-    starts: Cell<u64>,
     begun: usize,
+    has_reply: bool,
 }
 
 impl Planted {
     fn new(bug: Bug) -> Self {
         BEGUN.set(BEGUN.get() + 1);
-        Self { bug, starts: Cell::new(0), begun: BEGUN.get() }
+        Self { bug, begun: BEGUN.get(), has_reply: false }
     }
 }
 
-/// The number of bytes that were proposed.
-pub(crate) struct Sum {
+/// The sum of all commands.
+#[derive(Clone, Serialize, Deserialize)]
+struct Sum {
     sum: u64,
-    /// How much is added to the length of each command.
-    more: u64,
+    /// Whether the state was created after the first reply.
+    #[serde(skip)]
+    is_late: bool,
     most: u64,
 }
 
-impl StateMachine for Sum {
-    type Response = u64;
-    type Query = ();
-    type Answer = u64;
+impl Replicated for Sum {
+    type Command = u64;
+    type Reply = ();
 
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> u64 {
-        self.sum += command.len() as u64 + self.more;
+    fn apply(&mut self, more: u64) {
+        self.sum += more + u64::from(self.is_late);
         assert!(self.sum < self.most, "{} is too much", self.sum);
-        self.sum
-    }
-
-    fn query(&self, (): ()) -> u64 {
-        self.sum
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let sum = self.sum;
-        Box::new(move |output| output.write_all(&sum.to_le_bytes()))
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let mut bytes = [0; 8];
-        snapshot.read_exact(&mut bytes)?;
-        self.sum = u64::from_le_bytes(bytes);
-        Ok(())
     }
 }
 
-impl Workload for Planted {
-    type Machine = Sum;
+impl TypedWorkload for Planted {
+    type State = Sum;
 
-    fn machine(&self) -> Sum {
-        self.starts.set(self.starts.get() + 1);
-        let is_again = self.bug == Bug::AnotherAfterRestart && self.starts.get() > 7;
-        let most = if self.bug == Bug::Panic { 3000 } else { u64::MAX };
-        Sum { sum: 0, more: u64::from(is_again), most }
+    fn state(&self) -> Sum {
+        let most = if self.bug == Bug::Panic { 300 } else { u64::MAX };
+        Sum { sum: 0, is_late: self.bug == Bug::AnotherAfterRestart && self.has_reply, most }
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Request<Sum> {
-        let begun = if self.bug == Bug::Memory { self.begun } else { 0 };
-        Request::Command(Bytes::from(vec![7; 1 + begun + random.index(100)]))
+    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
+        let pauses = self.bug == Bug::Memory && self.begun.is_multiple_of(2);
+        if pauses && random.per_mille(500) { Step::Pause } else { Step::Call(1 + random.below(100)) }
+    }
+
+    fn on_done(&mut self, done: Done<Sum>) {
+        self.has_reply |= done.result.is_ok();
     }
 }

@@ -1,32 +1,28 @@
-//! Three servers with one group, in one thread and in simulated time. They consist of main loops, watches, and a
-//! network between them.
+//! Three servers with one group, in one thread and in simulated time. They consist of main loops, failure detectors,
+//! and a network between them.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use slog::{Discard, Logger, o};
 
 use crate::{
     consensus::{Config, Envelope, MemStorage, NodeId, StateRole},
     group::GroupId,
     runtime::{
-        driver::{Driver, applier::Applier, jobs::Questions, snapshot::SnapshotTask, writer::Writer},
-        error::StopReason,
-        main_loop::{
-            Effects, MainLoop,
-            mailbox::{Control, PeerEvent, Request, Senders, channels},
-        },
+        driver::{Driver, jobs::Questions},
+        main_loop::mailbox::{Control, LoopSender, PeerEvent, Request},
+        node::running::tests::{Bench, TICK},
         options::Options,
-        quiesce::{FailureDetector, QuiesceSignals},
+        quiesce::{
+            FailureDetector,
+            registry::{Registration, Registry},
+        },
         request::{completion::Completion, consistency::Consistency, outcome::Outcome, ticket::Ticket},
-        scheduler::LoopWaker,
-        test_state_machine::Journal,
     },
     transport::heartbeat::ServerHeartbeat,
 };
 
 pub(super) const GROUP: GroupId = GroupId(7);
-pub(super) const TICK: Duration = Duration::from_millis(50);
 pub(super) const ELECTION_TICKS: usize = 10;
 /// The number of simulated steps in a tick.
 const STEPS: u32 = 5;
@@ -38,48 +34,8 @@ pub(super) enum Packet {
 
 /// A process of a server.
 pub(super) struct Process {
-    pub(super) main_loop: MainLoop,
-    pub(super) senders: Senders,
-    parts: Parts,
-}
-
-/// The parts of a process that the loop's side effects change.
-struct Parts {
-    now: Duration,
-    writer: Writer<MemStorage>,
-    applier: Applier<Journal>,
-    detector: FailureDetector,
-    sent: Vec<Envelope>,
-}
-
-impl Effects for Parts {
-    type Halt = StopReason;
-
-    fn now(&self) -> Duration {
-        self.now
-    }
-
-    fn send(&mut self, messages: &mut Vec<Envelope>) -> Result<(), StopReason> {
-        self.sent.append(messages);
-        Ok(())
-    }
-
-    fn execute(&mut self, driver: &mut Driver, outbox: &mut Vec<Envelope>) -> Result<(), StopReason> {
-        let written = self.writer.run(driver.take_write_jobs())?;
-        driver.on_written(written, outbox);
-        let applied = self.applier.run(driver.take_apply_jobs())?;
-        driver.on_applied(applied);
-        Ok(())
-    }
-
-    fn make_snapshot(&mut self, _task: SnapshotTask) {}
-
-    fn with_failure_detector<T>(
-        &mut self,
-        ask: impl FnOnce(GroupId, &mut FailureDetector) -> T,
-    ) -> Option<T> {
-        Some(ask(GROUP, &mut self.detector))
-    }
+    pub(super) bench: Bench,
+    registry: Arc<Registry<LoopSender<Control>>>,
 }
 
 pub(super) struct Servers {
@@ -123,14 +79,11 @@ impl Servers {
         let mut config = Config::new(NodeId(server as u64 + 1), self.lives);
         (self.config)(&mut config);
         let options = Options { tick: TICK, ..Options::default() };
-        let (logger, storage) = (Logger::root(Discard, o!()), self.storages[server].clone());
-        let (driver, writer, applier) =
-            Driver::open(config, options, Journal::default(), storage, logger).unwrap();
-        let (senders, mailbox) = channels(&driver, &LoopWaker::NOOP);
-        let detector = FailureDetector::new(self.lives, TICK * 10, self.now);
-        let parts = Parts { now: self.now, writer, applier, detector, sent: Vec::new() };
-        let main_loop = MainLoop::new(driver, mailbox, self.now);
-        self.processes[server] = Some(Process { main_loop, senders, parts });
+        let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now);
+        let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
+        bench.node.effects.registration =
+            Some(Registration::take(&registry, GROUP, bench.senders.control.clone()));
+        self.processes[server] = Some(Process { bench, registry });
     }
 
     pub(super) fn kill(&mut self, server: usize) {
@@ -142,21 +95,21 @@ impl Servers {
     }
 
     pub(super) fn is_quiesced(&self, server: usize) -> bool {
-        self.process(server).main_loop.is_quiesced()
+        self.process(server).bench.node.main_loop.is_quiesced()
     }
 
     /// Returns the total number of ticks that all nodes have counted.
     pub(super) fn ticks(&self) -> u64 {
-        self.processes.iter().flatten().map(|process| process.main_loop.driver().counters.ticks).sum()
+        self.processes.iter().flatten().map(|process| process.driver().counters.ticks).sum()
     }
 
     /// Returns the leader of the latest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let leads = |server: &usize| {
             let process = self.processes[*server].as_ref();
-            process.is_some_and(|process| process.main_loop.driver().raw().role() == StateRole::Leader)
+            process.is_some_and(|process| process.driver().raw().role() == StateRole::Leader)
         };
-        let term = |server: &usize| self.process(*server).main_loop.driver().raw().hard_state().term;
+        let term = |server: &usize| self.process(*server).driver().raw().hard_state().term;
         (0..3).filter(leads).max_by_key(term)
     }
 
@@ -200,9 +153,7 @@ impl Servers {
             else {
                 continue;
             };
-            let mut calls = QuiesceSignals::new();
-            let heartbeats = process.parts.detector.turn(now, &mut calls);
-            process.call(&calls);
+            let heartbeats = process.registry.change(|detector, calls| detector.turn(now, calls));
             let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
             self.on_the_way.extend(
                 heartbeats
@@ -230,7 +181,7 @@ impl Servers {
             let Some(process) = &mut self.processes[server] else { continue };
             process.take_turns(self.now);
             let to = |envelope: &Envelope| usize::try_from(envelope.to.0 - 1).unwrap();
-            let sent = process.parts.sent.drain(..);
+            let sent = std::mem::take(&mut *process.bench.sent.0.lock()).into_iter();
             self.on_the_way.extend(sent.map(|envelope| (server, to(&envelope), Packet::Message(envelope))));
         }
     }
@@ -239,7 +190,7 @@ impl Servers {
         let (completion, ticket) = Completion::ticket();
         let command = Bytes::copy_from_slice(command.as_bytes());
         let request = Request::Propose { command, client: completion.into() };
-        assert!(self.process(server).senders.requests.send(request).is_ok());
+        assert!(self.process(server).bench.senders.requests.send(request).is_ok());
         ticket
     }
 
@@ -247,7 +198,7 @@ impl Servers {
         let (completion, ticket) = Completion::ticket();
         let request =
             Request::Query { questions: Questions::one(()), consistency, client: completion.into() };
-        assert!(self.process(server).senders.requests.send(request).is_ok());
+        assert!(self.process(server).bench.senders.requests.send(request).is_ok());
         ticket
     }
 
@@ -270,32 +221,27 @@ impl Servers {
 }
 
 impl Process {
-    fn call(&self, calls: &QuiesceSignals) {
-        for (group, call) in calls {
-            assert_eq!(*group, GROUP);
-            self.senders.control.send(Control::Quiesce(*call)).unwrap();
-        }
+    pub(super) fn driver(&self) -> &Driver {
+        self.bench.node.main_loop.driver()
     }
 
-    fn receive(&mut self, from: usize, packet: Packet, now: Duration) {
+    fn receive(&self, from: usize, packet: Packet, now: Duration) {
         match packet {
-            Packet::Message(envelope) => self.senders.peers.send(PeerEvent::Message(envelope)).unwrap(),
-            Packet::ServerHeartbeat(heartbeat) => {
-                let mut calls = QuiesceSignals::new();
-                self.parts.detector.on_server_heartbeat(NodeId(from as u64 + 1), &heartbeat, now, &mut calls);
-                self.call(&calls);
-            }
+            Packet::Message(envelope) => self.bench.senders.peers.send(PeerEvent::Message(envelope)).unwrap(),
+            Packet::ServerHeartbeat(heartbeat) => self.registry.change(|detector, calls| {
+                detector.on_server_heartbeat(NodeId(from as u64 + 1), &heartbeat, now, calls);
+            }),
         }
     }
 
     fn take_turns(&mut self, now: Duration) {
-        self.parts.now = now;
-        let is_tick = !self.main_loop.is_quiesced() && self.main_loop.until_next_tick(now).is_zero();
-        let mut is_due = is_tick || self.main_loop.has_work();
-        while is_due {
-            self.main_loop.turn(&mut self.parts).unwrap();
-            self.main_loop.send_notices(&mut self.parts).unwrap();
-            is_due = self.main_loop.has_work();
+        self.bench.node.effects.clock.now.set(now);
+        let mut is_due = !self.bench.node.main_loop.is_quiesced();
+        while is_due || self.bench.node.main_loop.has_work() || self.bench.node.effects.has_backlog() {
+            self.bench.turn();
+            let node = &mut self.bench.node;
+            node.main_loop.send_notices(&mut node.effects).unwrap();
+            is_due = false;
         }
     }
 }

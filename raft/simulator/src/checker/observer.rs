@@ -1,0 +1,203 @@
+//! Shows the checker every call to the core of a node, and records the calls in the trace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::{EntryId, Envelope, GroupId, LogIndex, Message, NodeId, RawNode, Ready, StateRole, Term};
+use quorate_consensus::tracer::{Call, Tracer};
+
+use super::{Checked, Group, STATE_MACHINE_SAFETY, View};
+use crate::{
+    counts::Count,
+    os::Process,
+    servers::shared::{Context, Shared},
+    trace::What,
+    violation::ensure,
+};
+
+/// What the observers of a cluster have seen.
+#[derive(Default)]
+pub(crate) struct Checker {
+    groups: BTreeMap<GroupId, Group>,
+    /// The running nodes, by machine and group.
+    nodes: BTreeMap<(usize, GroupId), View>,
+    damaged: BTreeSet<usize>,
+}
+
+impl Checker {
+    /// Records that a machine has got another disk, about which nothing is known.
+    pub(crate) fn on_disk_replaced(&mut self, host: usize) {
+        self.damaged.remove(&host);
+        self.groups.values_mut().for_each(|group| group.disks.retain(|(at, _), _| *at != host));
+    }
+
+    /// Records that a disk was damaged. Its nodes may then start without their last writes.
+    pub(crate) fn on_disk_damaged(&mut self, host: usize) {
+        self.damaged.insert(host);
+    }
+
+    /// Returns the nodes that run on a machine.
+    pub(crate) fn nodes_on(&self, host: usize) -> Vec<(GroupId, NodeId)> {
+        self.nodes
+            .iter()
+            .filter(|((at, _), _)| *at == host)
+            .map(|((_, group), node)| (*group, node.id))
+            .collect()
+    }
+
+    /// Records that the process on a machine has ended.
+    pub(crate) fn on_exit(&mut self, host: usize) {
+        self.nodes.retain(|(at, _), _| *at != host);
+    }
+
+    /// Returns how many committed entries of the main group a machine lacks, if its node runs.
+    pub(crate) fn lag(&self, host: usize) -> Option<u64> {
+        let last = self.nodes.get(&(host, GroupId::MAIN))?.last.index;
+        Some(self.groups.get(&GroupId::MAIN)?.commit.0.saturating_sub(last.0))
+    }
+}
+
+/// Observes one node.
+pub(crate) struct Observer {
+    context: Context,
+    process: Process,
+    host: usize,
+    group: GroupId,
+    /// The leader that it knows, its role, and its term.
+    leadership: Option<(Option<NodeId>, StateRole, Term)>,
+    /// The last entry of its log at the last `Ready`, and the last one that it has handed out to be applied.
+    written: EntryId,
+    applied: LogIndex,
+    /// For each follower, the term and the last index that the node has sent to it.
+    sent: BTreeMap<NodeId, (Term, LogIndex)>,
+}
+
+impl Observer {
+    /// Observes all nodes that a process on the machine `host` starts.
+    pub(crate) fn attach(context: &Context, process: &Process, host: usize) {
+        let context = context.clone();
+        process.observe_nodes(move |group, node| {
+            node.add_tracer(Box::new(Self {
+                context: context.clone(),
+                process: Process::current(),
+                host,
+                group,
+                leadership: None,
+                written: EntryId::ZERO,
+                applied: node.status().applied,
+                sent: BTreeMap::new(),
+            }));
+        });
+    }
+
+    fn record(&self, shared: &mut Shared, node: NodeId, what: What) {
+        shared.trace.record_in(self.context.now(), self.group, Some(node), what);
+    }
+
+    fn check(&mut self, shared: &mut Shared, call: &Call<'_>, raw: &RawNode, node: View) -> Checked {
+        let (host, checker) = (self.host, &mut shared.checker);
+        let before = checker.nodes.insert((host, self.group), node).filter(|_| !matches!(call, Call::Added));
+        let group = checker.groups.entry(self.group).or_default();
+        let Some(before) = before else {
+            if checker.damaged.contains(&host) {
+                group.disks.remove(&(host, node.id));
+            }
+            self.written = node.last;
+            let started = group.on_start(host, node);
+            self.record(shared, node.id, What::Started);
+            return started;
+        };
+        if let Call::Written(number) = call {
+            group.on_written(host, node.id, *number);
+        }
+        if before != node {
+            let (leaders, commit) = (group.leaders.len(), group.commit);
+            group.on_change(before, node, raw.membership())?;
+            shared.counts.add(Count::Leaders, (group.leaders.len() - leaders) as u64);
+            shared.counts.add(Count::Commits, group.commit.0 - commit.0);
+        }
+        match call {
+            Call::Change(change) => {
+                shared.counts.count(Count::ConfChanges);
+                shared.counts.add(Count::JointConfigurations, raw.membership().voters.is_joint().into());
+                group.on_membership(change.id, raw.membership())
+            }
+            Call::Ready { ready, .. } => self.on_ready(shared, ready, node),
+            Call::Released(envelope) => self.on_sent(shared, envelope),
+            Call::Step { envelope, .. } => {
+                shared.trace.on_received(self.context.now(), self.group, envelope);
+                Ok(())
+            }
+            Call::Written(_) if shared.trace.keeps_records() => {
+                shared.trace.on_durable(self.context.now(), self.group, node.id, raw.status().durable);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_ready(&mut self, shared: &mut Shared, ready: &Ready, node: View) -> Checked {
+        let group = shared.checker.groups.entry(self.group).or_default();
+        group.on_write(self.host, ready.number, node);
+        let mut before = std::mem::replace(&mut self.written, node.last);
+        if let Some(snapshot) = &ready.snapshot {
+            group.check_committed(snapshot.last)?;
+            before = snapshot.last;
+        }
+        if let Some(first) = ready.entries.iter().flatten().next() {
+            group.check_prefix(before, first.id.index, node.last)?;
+        }
+        ready.entries.iter().flatten().try_for_each(|entry| group.on_entry(node.last, entry))?;
+        self.applied = ready.restore.as_ref().map_or(self.applied, |snapshot| snapshot.last.index);
+        for entry in ready.committed_entries.iter().flatten() {
+            let before = std::mem::replace(&mut self.applied, entry.id.index);
+            ensure(entry.id.index.0 == before.0 + 1, STATE_MACHINE_SAFETY, || {
+                format!("it applies {} after the index {before}", entry.id)
+            })?;
+            group.check_committed(entry.id).and_then(|()| group.on_entry(node.last, entry))?;
+        }
+        if let Some(snapshot) = &ready.snapshot {
+            shared.counts.count(Count::SnapshotsInstalled);
+            self.record(shared, node.id, What::Snapshot(snapshot.last.index));
+        }
+        if ready.hard_state.is_some() {
+            self.record(shared, node.id, What::Committed(node.hard_state.commit));
+        }
+        ready.messages.iter().try_for_each(|envelope| self.on_sent(shared, envelope))
+    }
+
+    fn on_sent(&mut self, shared: &mut Shared, envelope: &Envelope) -> Checked {
+        shared.trace.on_sent(self.context.now(), self.group, envelope);
+        if let Message::AppendRequest { entries, .. } = &envelope.message
+            && let Some(last) = entries.last_id()
+        {
+            let sent = self.sent.entry(envelope.to).or_default();
+            let again = entries.iter().filter(|entry| (envelope.term, entry.id.index) <= *sent).count();
+            shared.counts.add(Count::EntriesSent, entries.len() as u64);
+            shared.counts.add(Count::EntriesSentAgain, again as u64);
+            *sent = (envelope.term, last.index).max(*sent);
+        }
+        shared.checker.groups.entry(self.group).or_default().on_sent(self.host, envelope)
+    }
+}
+
+impl Tracer for Observer {
+    fn after(&mut self, call: &Call<'_>, raw: &RawNode, last: EntryId) {
+        // The threads of a killed process still run for a moment.
+        if !self.process.is_alive() {
+            return;
+        }
+        let (context, role, leader) = (self.context.clone(), raw.role(), raw.leader());
+        let node =
+            View { id: raw.id(), hard_state: raw.hard_state(), is_leader: role == StateRole::Leader, last };
+        let (shared, term) = (&mut *context.lock(), node.hard_state.term);
+        if let Err(broken) = self.check(shared, call, raw, node) {
+            shared.violation.get_or_insert(broken.seen(context.now(), self.group.0 as usize, Some(node.id)));
+        }
+        if self.leadership.replace((leader, role, term)) != Some((leader, role, term)) {
+            self.record(shared, node.id, What::Role { term, role, leader });
+        }
+        if let Call::Applied(index) = call {
+            self.record(shared, node.id, What::Applied(*index));
+        }
+    }
+}

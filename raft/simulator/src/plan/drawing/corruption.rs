@@ -1,0 +1,42 @@
+//! Draws the damage that servers must repair by themselves.
+
+use std::time::Duration;
+
+use super::actions::Drawing;
+use crate::plan::{Action, Corruption, Fault, PowerLoss, Target, drawing::around};
+
+impl Drawing<'_> {
+    pub(super) fn corrupt(&mut self, target: Target) {
+        let choice = self.random.number();
+        let corruption = match self.random.below(12) {
+            0 => Corruption::AllCopies { choice, are_running: self.random.per_mille(500) },
+            1 if self.plan.voters >= 3 => {
+                let idle = self.random.duration(Duration::ZERO, Duration::from_secs(1));
+                Corruption::LastWrite { target, choice, idle }
+            }
+            2 => Corruption::BothZones { target, choice },
+            _ => return self.scatter(target, choice),
+        };
+        self.add(self.at, Action::Corrupt(corruption));
+    }
+
+    /// Damages one server, some, or all. Often the power of one fails during its repair.
+    fn scatter(&mut self, target: Target, choice: u64) {
+        let (chance, machines) = (self.pick(&[0, 400, 1_000]), 1..=self.plan.voters + self.plan.spares);
+        let others = machines.filter(|_| self.random.per_mille(chance)).map(Target::Machine);
+        let targets = std::iter::once(target).chain(others).collect();
+        let places = self.pick(&[1, 1, 2, 4]);
+        let crash = self.pick(&[None, None, Some(PowerLoss::None), Some(PowerLoss::Whole)]);
+        let down = around(self.random, Duration::from_millis(600));
+        if self.random.per_mille(300) {
+            // The last write is torn, or still in progress.
+            let fault = Fault::CrashInWrite(1 + self.random.below(10));
+            self.fault(self.at.saturating_sub(Duration::from_millis(300)), target, fault);
+        }
+        self.add(self.at, Action::Corrupt(Corruption::Scattered { targets, places, choice, crash, down }));
+        if self.random.per_mille(300) {
+            let fault = Fault::CrashInWrite(1 + self.random.below(150));
+            self.fault(self.at, target, fault);
+        }
+    }
+}

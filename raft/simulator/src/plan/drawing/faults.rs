@@ -1,0 +1,90 @@
+//! Draws the faults of networks, processes, disks and clocks that all profiles have.
+//!
+//! Each seed turns on a random subset of them (Groce and others, "Swarm Testing", 2012). With all of them in every seed,
+//! some would always hide the effects of others.
+
+use std::time::Duration;
+
+use super::around;
+use crate::{
+    plan::{Direction, Fault, NetworkConditions, Plan, Planned, PowerLoss, Profile, Target},
+    random::Random,
+};
+
+/// How many of a thousand seeds turn on each fault.
+const SHARE: u32 = 300;
+
+/// The greatest difference of a clock from the true rate without leases, in millionths.
+const RATE_MAX: i32 = 400_000;
+
+type Draw = fn(&Plan, &mut Random) -> Option<Fault>;
+
+const FAULTS: [Draw; 19] = [
+    |_, _| Some(Fault::Isolate(Direction::Both)),
+    |_, random| Some(Fault::Isolate(*random.pick(&[Direction::Inbound, Direction::Outbound])?)),
+    |plan, random| Some(Fault::Partition(random.below(1 << (plan.voters + plan.spares).min(63)))),
+    |plan, random| Some(Fault::Cut(1 + random.below(plan.voters))),
+    |plan, random| Some(Fault::Firewall(random.per_mille(300).then(|| 1 + random.below(plan.voters)))),
+    |plan, random| Some(Fault::DegradeNetwork(degraded(plan.network, random))),
+    |_, random| Some(Fault::Crash(*random.pick(&[PowerLoss::None, PowerLoss::Whole])?)),
+    |_, _| Some(Fault::CrashAll),
+    |_, random| Some(Fault::CrashInWrite(1 + random.below(40))),
+    |_, _| Some(Fault::Pause),
+    |_, _| Some(Fault::NoDescriptors),
+    |_, random| Some(Fault::SlowStateMachine(around(random, Duration::from_millis(20)))),
+    |_, random| Some(Fault::SlowDisk(around(random, Duration::from_millis(50)))),
+    |_, _| Some(Fault::StallDisk),
+    |_, _| Some(Fault::FullDisk),
+    |_, _| Some(Fault::FailSync),
+    |plan, random| Some(Fault::ClockRate(rate(plan, random))),
+    |plan, _| (!plan.nodes.lease_reads).then_some(Fault::ClockRate(-1_000_000)),
+    |plan, _| (!plan.nodes.lease_reads).then_some(Fault::ClockJump),
+];
+
+/// Returns the faults for a plan, in any order.
+pub(super) fn draw(profile: Profile, plan: &Plan) -> Vec<Planned> {
+    let mut random = Random::new(plan.seed, "faults");
+    let subset: Vec<_> = FAULTS.iter().filter(|_| random.per_mille(SHARE)).collect();
+    let count = match profile {
+        Profile::Mixed | Profile::Nodes => 8 + random.below(24),
+        // The next fault would hide that the cluster never recovers from an action, so many plans have none.
+        _ => random.below(12).saturating_sub(3),
+    };
+    let draw_one = |_| {
+        let fault = random.pick(&subset)?(plan, &mut random)?;
+        let machine = Target::Machine(1 + random.below(plan.voters));
+        let target = *random.pick(&[Target::Leader, Target::Leader, Target::Follower, machine, machine])?;
+        let usual = plan.nodes.election_timeout() * if random.per_mille(100) { 3 } else { 1 };
+        let action = fault.on(target, around(&mut random, usual));
+        let at = random.duration(Duration::ZERO, plan.fault_phase);
+        Some(Planned { at, group: random.index(plan.groups.len() + 1), action })
+    };
+    (0..count).filter_map(draw_one).collect()
+}
+
+fn degraded(usual: NetworkConditions, random: &mut Random) -> NetworkConditions {
+    let [lost, doubled, overtaken] =
+        [(); 3].map(|()| if random.per_mille(400) { 10 << random.below(6) } else { 0 });
+    let bandwidth = random.per_mille(300).then(|| 50_000 << random.below(6));
+    NetworkConditions {
+        delay_max: usual.delay_max * (1 << random.below(5)),
+        lost,
+        doubled,
+        overtaken,
+        bandwidth,
+        ..usual
+    }
+}
+
+/// Draws the rate of a clock. Half of them are extreme, because leases are most at risk there.
+///
+/// A lease lasts for 3/4 of the election timeout E, and the leader's last tick may be two ticks old. A voter's first tick
+/// may come at once. So with leases, rates of 1 ± r must keep `(3/4 E + 2) / (1 - r)` below `(E - 1) / (1 + r)`.
+fn rate(plan: &Plan, random: &mut Random) -> i32 {
+    let ticks = i64::from(plan.nodes.election_ticks);
+    let for_leases =
+        i32::try_from((1_000_000 * (ticks - 12) / (7 * ticks + 4) - 1).max(0)).unwrap_or_default();
+    let most = if plan.nodes.lease_reads { for_leases } else { RATE_MAX };
+    let any = i32::try_from(random.below(most.unsigned_abs().into())).unwrap_or_default();
+    [most, -most, any, -any][random.index(4)]
+}

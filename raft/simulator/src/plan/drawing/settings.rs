@@ -1,0 +1,109 @@
+//! Draws the configuration of the nodes: every setting that a user has, and the limits that only tests change.
+
+use std::time::Duration;
+
+use quorate::runtime::ApplyOn;
+
+use crate::{plan::NodeSettings, random::Random};
+
+/// How many of a thousand clusters keep the defaults, except for leases and for when logs are compacted.
+const UNCHANGED: u32 = 300;
+
+/// How many of a thousand other clusters change each setting.
+const CHANGED: u32 = 300;
+
+/// The lengths of a tick in milliseconds, each with an election timeout that is long enough for every network.
+const TIMEOUTS: [(u64, u32); 4] = [(20, 30), (25, 20), (50, 14), (100, 6)];
+
+/// Draws the settings. Each has its own random numbers, so that all combinations occur.
+///
+/// Every field is named here, so that this does not compile if a new setting is not drawn.
+pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings {
+    let defaults = NodeSettings::default();
+    let usual = NodeSettings {
+        lease_reads: Random::new(seed, "leases").per_mille(150),
+        compact_after_bytes: [2_000, 10_000, defaults.compact_after_bytes][random.index(3)],
+        keep_entries: [0, 10, defaults.keep_entries][random.index(3)],
+        ..defaults
+    };
+    if Random::new(seed, "settings").per_mille(UNCHANGED) {
+        return usual;
+    }
+    let (tick, election_ticks) = either(seed, "timeouts", (50, usual.election_ticks), &TIMEOUTS);
+    let (tick, mut random) = (Duration::from_millis(tick), Random::new(seed, "ranks"));
+    let priorities = (0..voters).map(|_| random.below(3).cast_signed()).collect();
+    macro_rules! settings {
+        ($($name:ident: $values:expr,)* ; $($rest:tt)*) => {
+            NodeSettings { $($name: either(seed, stringify!($name), usual.$name, &$values),)* $($rest)* }
+        };
+    }
+    settings! {
+        heartbeat_ticks: [2, election_ticks / 3],
+        pre_vote: [false],
+        check_quorum: [usual.lease_reads],
+        forward_proposals: [false],
+        max_message_bytes: [200, 1_000, 4_000],
+        max_inflight_messages: [1, 2, 8, 64],
+        max_inflight_bytes: [500, 8_000],
+        max_uncommitted_bytes: [500, 4_000],
+        max_entry_bytes: [1 << 20],
+        max_applying_bytes: [200, 2_000],
+        max_log_bytes_in_memory: [0, 1_000],
+        max_pending_requests: [100, 1_000],
+        request_timeout: [Some(tick * election_ticks * 2), Some(Duration::from_secs(10))],
+        stop_transfer_ticks: [0, 2 * election_ticks],
+        apply_on: [ApplyOn::OwnThread],
+        catch_up_rounds: [2, 4],
+        catch_up_ticks: [2_000],
+        catch_up_log_bytes: [2_000, 50_000],
+        epoch: [3],
+        max_pending_reads: [20, 200],
+        max_committed_bytes_per_ready: [100, 1_000],
+        snapshot_ticks: [3 * election_ticks],
+        write_stall_ticks: [election_ticks, 200],
+        max_pending_messages: [50, 500],
+        max_messages_per_turn: [1, 10],
+        max_requests_per_turn: [1, 10],
+        stop_timeout: [Duration::from_secs(3)],
+        snapshot_expansion_factor: [0, 1],
+        sync_state_after: [Duration::from_millis(200), Duration::from_secs(30)],
+        priorities: [priorities],
+        segment_bytes: [64 << 10],
+        ;
+        tick,
+        election_ticks,
+        lease_reads: usual.lease_reads,
+        compact_after_bytes: usual.compact_after_bytes,
+        keep_entries: usual.keep_entries,
+    }
+}
+
+/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp).
+pub(crate) fn for_catching_up() -> NodeSettings {
+    NodeSettings { compact_after_bytes: 40_000, keep_entries: 0, ..NodeSettings::default() }
+}
+
+fn either<T: Clone>(seed: u64, name: &str, usual: T, others: &[T]) -> T {
+    let mut random = Random::new(seed, name);
+    random.pick(others).cloned().filter(|_| random.per_mille(CHANGED)).unwrap_or(usual)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, to_value};
+
+    use crate::plan::{NodeSettings, Profile};
+
+    #[test]
+    fn every_setting_is_drawn_and_its_default_is_one_draw_among_others() {
+        let drawn: Vec<_> =
+            (1..=100).map(|seed| to_value(Profile::Clients.draw(seed, None).nodes).unwrap()).collect();
+        let Ok(Value::Object(defaults)) = to_value(NodeSettings::default()) else {
+            panic!("they have names")
+        };
+        for (name, usual) in defaults {
+            assert!(drawn.iter().any(|nodes| nodes[&name] != usual), "{name} is {usual} in every plan");
+            assert!(drawn.iter().any(|nodes| nodes[&name] == usual), "{name} never has its default");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! What can happen to one machine.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{NetworkConditions, serde_micros};
+
+/// The direction in which a machine is cut off.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Direction {
+    /// It neither receives nor sends packets.
+    Both,
+    /// It receives no packets.
+    Inbound,
+    /// Its packets are lost.
+    Outbound,
+}
+
+/// What is lost when a process ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PowerLoss {
+    /// Only the process ends. Everything that was written is still there, synced or not.
+    None,
+    /// The machine loses power. Unsynced data may be lost, torn, or still there.
+    Whole,
+}
+
+/// What happens to a machine. [`on`](Self::on) makes it an action. Other machines are given by their numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// It is cut off from all other servers. Clients can still reach it.
+    Isolate(Direction),
+    /// It is cut off from all other machines, including those of clients.
+    Unreachable,
+    /// It is cut off from the other servers, together with some of them. Bit 0 stands for the first machine.
+    Partition(u64),
+    /// Its packets to one other machine are lost.
+    Cut(u64),
+    /// A firewall resets its connections to one server or to all, and refuses new ones. So both sides falsely report
+    /// each other as [down](quorate::RawNode::report_down).
+    Firewall(Option<u64>),
+    /// Its links are slow.
+    SlowLinks,
+    /// Only its links to clients and operators are slow.
+    SlowClientLinks,
+    /// The whole network has these conditions.
+    DegradeNetwork(NetworkConditions),
+    /// The server is killed, and a server of another cluster runs at its address.
+    ForeignServer,
+
+    /// The process ends at once.
+    Crash(PowerLoss),
+    /// The power of all machines fails. They start again at slightly different times.
+    CrashAll,
+    /// The power fails during the disk operation with this number, counted from now on.
+    CrashInWrite(u64),
+    /// The program stops its server.
+    Stop,
+    /// The process is paused, without noticing it.
+    Pause,
+    /// The process can open no further files.
+    NoDescriptors,
+    /// Each command takes this long.
+    SlowStateMachine(#[serde(with = "serde_micros")] Duration),
+    /// The server's logger blocks for the rest of the simulation, like a pipe that nobody reads.
+    BlockLog,
+
+    /// Each sync takes at least this long.
+    SlowDisk(#[serde(with = "serde_micros")] Duration),
+    /// No sync ends.
+    StallDisk,
+    /// The disk has no room for more than it has now.
+    FullDisk,
+    /// The next sync fails, and some of its data are lost. The server stops, and is started again.
+    FailSync,
+    /// The server is started again with an empty disk.
+    EmptyDirectory,
+    /// A file of the directory is lost, cut short, or damaged in two pages in a row. That is often beyond repair.
+    DamageDirectory {
+        /// A random number that chooses the file and the damage.
+        choice: u64,
+    },
+    /// All faults end, and then the files in the directory are deleted while the server runs. It must stop by itself.
+    DeleteDirectory,
+    /// The directory is copied, as a power failure would leave it.
+    CopyDirectory,
+    /// All faults end, and then the server is started again with the latest copy of its directory.
+    RestoreDirectory,
+
+    /// The clock differs from the true rate by this many millionths. With -1,000,000 it stands still.
+    ClockRate(i32),
+    /// The clock jumps forward by the length of the fault.
+    ClockJump,
+
+    /// This initial member gets a list of initial members without the machine with this number, unless it has run before.
+    OmitInitialMember(u64),
+    /// The server gets the program that supports the latest version of the state, or else the one for the first.
+    Install {
+        /// Whether it is the latest program.
+        latest: bool,
+    },
+    /// The server gets another address.
+    Move {
+        /// Whether a server of another cluster gets the old address.
+        reused: bool,
+    },
+}

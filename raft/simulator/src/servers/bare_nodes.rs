@@ -1,0 +1,411 @@
+//! A second program for the same machines: a [`Node`] with a transport that loses, repeats and reorders messages.
+//!
+//! TCP hides these faults from servers, but other transports have them. Each node runs a client in its own process.
+
+use std::{collections::BTreeMap, io::Read, sync::Arc, time::Duration};
+
+use bytes::{Buf as _, Bytes, BytesMut};
+use parking_lot::Mutex;
+use quorate::{
+    Consistency, DiskLog, DiskOptions, Envelope, GroupId, Handle, LogIndex, Membership, Node, NodeId,
+    Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, Transport,
+    runtime::{StopReason, Ticket},
+    typed, wire,
+};
+
+use super::{
+    Abort, Step, TICK,
+    history::check_rules,
+    hosts::{RESTART_AFTER, ip},
+    injector::Injector,
+    ledger::{Command, Contents},
+    scenarios::RESTART_SPREAD,
+    shared::Context,
+};
+use crate::{
+    checker::Observer,
+    counts::Count,
+    disk::{self, Unsynced},
+    os::{self, Machine, Process},
+    plan::{Action, AdminOp, Fault, PowerLoss, Target},
+    random::Random,
+    violation::{BrokenGuarantee, Violation, ensure},
+};
+
+/// The longest time by which a message is late if others overtake it. It is several election timeouts.
+const LATE_MAX: Duration = Duration::from_secs(3);
+
+/// The [ledger](super::ledger) as a state machine that works with bytes. A command is its number.
+#[derive(Default)]
+struct Ledger(Contents);
+
+impl StateMachine for Ledger {
+    type Response = Contents;
+    /// Whether all positions are wanted.
+    type Query = bool;
+    type Answer = Contents;
+
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Contents {
+        Contents::of_view(self.0.apply(&Command::Append(command.clone().get_u64())))
+    }
+
+    fn query(&self, is_complete: bool) -> Contents {
+        if is_complete { self.0.clone() } else { Contents::of_view(self.0.view.clone()) }
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let bytes = typed::encode(&self.0).unwrap_or_default();
+        Box::new(move |output| output.write_all(&bytes))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        self.0 = typed::decode(&bytes).map_err(RestoreError::new)?;
+        Ok(())
+    }
+}
+
+/// A machine, and what the other threads know about its node.
+struct Host {
+    machine: Machine,
+    process: Option<Process>,
+    start_at: Duration,
+    /// How many operations its disk had failed before the start, whether it has lacked room or descriptors since, and
+    /// whether the node has started.
+    failures: u64,
+    was_exhausted: bool,
+    has_started: bool,
+    /// What the main thread wants the node to do.
+    orders: Vec<(AdminOp, NodeId)>,
+    is_leader: bool,
+    /// Whether it has found everything in its state that clients were told, after the last fault.
+    has_converged: bool,
+    /// The messages on their way to it, by the time of their arrival and a unique number.
+    inbox: BTreeMap<(Duration, u64), Bytes>,
+    wake: Option<os::channel::Sender<()>>,
+    exit: Option<String>,
+}
+
+/// What the threads of all machines share. Like [`Shared`](super::shared::Shared), it is never locked while a thread blocks.
+struct World {
+    hosts: Vec<Host>,
+    faults: Injector,
+    random: Random,
+    messages: u64,
+    is_healed: bool,
+}
+
+#[derive(Clone)]
+struct Program {
+    context: Context,
+    world: Arc<Mutex<World>>,
+    at: usize,
+}
+
+impl Transport for Program {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        for envelope in messages.drain(..) {
+            let mut bytes = BytesMut::new();
+            if wire::encode(&envelope, &mut bytes).is_ok() && Process::current().is_alive() {
+                let to = usize::try_from(envelope.to.0 - 1).unwrap_or_default();
+                let wake = self.world.lock().carry(&self.context, (self.at, to), &bytes.freeze());
+                let _gone = wake.map(|wake| wake.send(()));
+            }
+        }
+    }
+}
+
+impl World {
+    /// Decides when a message arrives, and how often. Returns the channel that wakes its receiver.
+    fn carry(
+        &mut self,
+        context: &Context,
+        (from, to): (usize, usize),
+        bytes: &Bytes,
+    ) -> Option<os::channel::Sender<()>> {
+        let (network, random) = (self.faults.conditions(), &mut self.random);
+        let mut happens = |chance, count| {
+            let happens = !self.is_healed && random.per_mille(chance);
+            context.lock().counts.add(count, happens.into());
+            happens
+        };
+        if self.faults.is_cut(from, to)
+            || self.faults.has_firewall(from, to)
+            || happens(network.lost, Count::MessagesLost)
+        {
+            return None;
+        }
+        let copies = 1 + usize::from(happens(network.doubled, Count::MessagesDoubled));
+        let are_late: Vec<_> =
+            (0..copies).map(|_| happens(network.overtaken, Count::MessagesOvertaken)).collect();
+        for is_late in are_late {
+            let delay =
+                random.duration(network.delay_min, if is_late { LATE_MAX } else { network.delay_max });
+            self.messages += 1;
+            self.hosts[to].inbox.insert((context.now() + delay, self.messages), bytes.clone());
+        }
+        self.hosts[to].wake.clone()
+    }
+}
+
+impl Program {
+    fn with_host<T>(&self, change: impl FnOnce(&mut Host) -> T) -> T {
+        change(&mut self.world.lock().hosts[self.at])
+    }
+
+    /// Runs the node until it stops by itself, and returns the reason.
+    fn run(&self) -> Result<StopReason, Box<dyn std::error::Error>> {
+        let (plan, id) = (&self.context.plan, NodeId(self.at as u64 + 1));
+        let logger = self.context.logger(format!("m{}", id.0));
+        let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
+        let members = Membership::of_voters((1..=plan.voters).map(NodeId));
+        let storage = DiskLog::open("/log", options, logger.clone())?.group(GroupId::MAIN, id, members)?;
+        let config = plan.nodes.config(id, self.world.lock().random.number());
+        let node =
+            Node::start(config, plan.nodes.options(), Ledger::default(), storage, self.clone(), logger)?;
+        for (name, body) in
+            [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]
+        {
+            let (program, handle) = (self.clone(), node.handle());
+            os::spawn(name, move || body(&program, &handle));
+        }
+        let handle = node.handle();
+        loop {
+            let is_leader = handle.status().core.role == StateRole::Leader;
+            for (op, node) in self.with_host(|host| {
+                (host.has_started, host.is_leader) = (true, is_leader);
+                std::mem::take(&mut host.orders)
+            }) {
+                match op {
+                    AdminOp::Transfer(_) => drop(handle.transfer_leader(node)),
+                    AdminOp::Demote(_) => drop(handle.add_learner(node)),
+                    _ => drop(handle.add_voter(node)),
+                }
+            }
+            if let Some(reason) = handle.stop_reason() {
+                return Ok(reason);
+            }
+            os::sleep(2 * TICK);
+        }
+    }
+
+    fn receive(&self, handle: &Handle<Ledger>) {
+        let (wake, woken) = os::channel::unbounded();
+        let _earlier = self.with_host(|host| host.wake.replace(wake));
+        loop {
+            let now = self.context.now();
+            let next = self.with_host(|host| match host.inbox.first_entry() {
+                Some(first) if first.key().0 <= now => Ok(first.remove()),
+                first => Err(first.map_or(LATE_MAX, |first| first.key().0 - now)),
+            });
+            match next {
+                Ok(bytes) => handle.deliver_many(wire::decode(bytes)),
+                Err(wait) => drop(woken.recv_timeout(wait.min(TICK))),
+            }
+        }
+    }
+
+    /// Sends one request after another, and checks the replies. After the last fault, it must get a reply of each kind.
+    fn use_node(&self, handle: &Handle<Ledger>) {
+        let (context, plan) = (&self.context, &self.context.plan);
+        let mut random = Random::new(plan.seed, &format!("client {} at {:?}", self.at, context.now()));
+        while !self.world.lock().is_healed {
+            match random.pick(&[None, None, Some(Consistency::Linearizable), Some(Consistency::Lease)]) {
+                Some(Some(consistency)) => drop(self.request(None, || handle.query_at(false, *consistency))),
+                _ => drop(self.append(handle)),
+            }
+            os::sleep(random.duration(Duration::ZERO, plan.clients.pause));
+        }
+        // Without forwarding, only the leader accepts commands.
+        while (plan.nodes.forward_proposals || self.with_host(|host| host.is_leader))
+            && self.append(handle).is_none()
+        {
+            os::sleep(TICK);
+        }
+        loop {
+            let history = context.lock().groups[0].history.clone();
+            if let Some(contents) = self.request(None, || handle.query(true)) {
+                context.report(0, history.check_end(&contents));
+                return self.with_host(|host| host.has_converged = true);
+            }
+            os::sleep(TICK);
+        }
+    }
+
+    fn append(&self, handle: &Handle<Ledger>) -> Option<Contents> {
+        let number = self.context.next_number();
+        self.request(Some(number), || handle.propose(number.to_be_bytes().to_vec()))
+    }
+
+    /// Sends the command with this number, or a linearizable query.
+    fn request(&self, number: Option<u64>, send: impl FnOnce() -> Ticket<Contents>) -> Option<Contents> {
+        let least = self.context.lock().groups[0].history.latest + u64::from(number.is_some());
+        let outcome =
+            send().wait(self.context.plan.clients.timeout).ok().filter(|_| Process::current().is_alive())?;
+        let Outcome::Applied(contents) = outcome else {
+            let refused = number.filter(|_| matches!(outcome, Outcome::NotAccepted(_)));
+            self.context.lock().groups[0].history.refused.extend(refused);
+            return None;
+        };
+        self.context.count(if number.is_some() { Count::Commands } else { Count::ReadsLinearizable });
+        let checked = {
+            let history = &mut self.context.lock().groups[0].history;
+            number.into_iter().for_each(|number| history.on_acknowledged(number, &contents.view));
+            history.on_linearizable(&contents.view, least)
+        };
+        self.context.report(0, check_rules(&contents.view).and(checked));
+        Some(contents)
+    }
+}
+
+/// Executes the plan.
+pub(super) fn run(context: &Context) -> Step {
+    let plan = &context.plan;
+    let host = |number| Host {
+        machine: context.os.add_machine(&format!("m{number}"), ip(0, number)),
+        process: None,
+        start_at: Duration::ZERO,
+        failures: 0,
+        was_exhausted: false,
+        has_started: false,
+        orders: Vec::new(),
+        is_leader: false,
+        has_converged: false,
+        inbox: BTreeMap::new(),
+        wake: None,
+        exit: None,
+    };
+    let hosts: Vec<_> = (1..=usize::try_from(plan.voters).unwrap_or_default()).map(host).collect();
+    let faults = Injector::new(context, hosts.iter().map(|host| host.machine.clone()));
+    let random = Random::new(plan.seed, "bare nodes");
+    let world = Arc::new(Mutex::new(World { hosts, faults, random, messages: 0, is_healed: false }));
+    for (number, planned) in plan.actions.iter().enumerate() {
+        run_until(context, &world, planned.at)?;
+        super::execute_counted(context, number, planned, || world.lock().execute(context, &planned.action))?;
+    }
+    run_until(context, &world, plan.fault_phase)?;
+    world.lock().heal();
+    run_until(context, &world, plan.fault_phase + plan.liveness_phase)?;
+    let late = world.lock().hosts.iter().position(|host| !host.has_converged);
+    let message = || format!("the client on m{} is not served", late.unwrap_or_default() + 1);
+    context.report(0, ensure(late.is_none(), Violation::RECOVERY, message));
+    Ok(())
+}
+
+/// Keeps the nodes running until `end`, or until all have converged.
+fn run_until(context: &Context, shared: &Arc<Mutex<World>>, end: Duration) -> Step {
+    while context.now() < end && !shared.lock().hosts.iter().all(|host| host.has_converged) {
+        shared.lock().faults.end_until(context.now());
+        let count = shared.lock().hosts.len();
+        for at in 0..count {
+            let program = Program { context: context.clone(), world: Arc::clone(shared), at };
+            shared.lock().supervise(program);
+        }
+        if context.lock().violation.is_some() {
+            return Err(Abort::Violated);
+        }
+        os::sleep(TICK.min(end.saturating_sub(context.now())));
+    }
+    Ok(())
+}
+
+impl World {
+    /// Starts the program of a machine if it is due, and checks why it has ended.
+    fn supervise(&mut self, program: Program) {
+        let (context, at) = (program.context.clone(), program.at);
+        let is_exhausted = self.faults.has(at, Fault::FullDisk) || self.faults.has(at, Fault::NoDescriptors);
+        let host = &mut self.hosts[at];
+        let failures = host.machine.disk().statistics().injected(disk::Fault::Broken);
+        match (&host.process, host.exit.take()) {
+            // A node need not start without room or descriptors.
+            (None, _) if context.now() >= host.start_at && !is_exhausted => {
+                let process = host.machine.start_process(&format!("node on m{}", at + 1));
+                Observer::attach(&context, &process, at);
+                self.faults.on_start(at, process.clone());
+                process.spawn("main", move || {
+                    let exit =
+                        program.run().map_or_else(|error| error.to_string(), |reason| reason.to_string());
+                    if Process::current().is_alive() {
+                        program.with_host(|host| host.exit = Some(exit));
+                    }
+                });
+                (host.process, host.failures) = (Some(process), failures);
+                (host.has_started, host.was_exhausted, host.has_converged) = (false, false, false);
+            }
+            (Some(process), exit) if exit.is_some() || !process.is_alive() => {
+                let has_failed = failures > host.failures;
+                if let Some(exit) = exit.filter(|_| !has_failed && (host.has_started || !host.was_exhausted))
+                {
+                    let message = format!("m{}: {exit}", at + 1);
+                    context.report(0, Err(BrokenGuarantee::new("servers stop only for a reason", message)));
+                }
+                host.machine.disk().stop_failing();
+                self.crash(&context, at, PowerLoss::None, RESTART_AFTER);
+            }
+            _ => {}
+        }
+    }
+
+    fn crash(&mut self, context: &Context, at: usize, power: PowerLoss, downtime: Duration) {
+        let host = &mut self.hosts[at];
+        context.on_exit(at);
+        if power == PowerLoss::Whole && host.machine.is_on() {
+            host.machine.power_off(Unsynced::Random);
+        }
+        host.process.take().iter().for_each(Process::kill);
+        (host.start_at, host.is_leader) = (context.now() + downtime, false);
+    }
+
+    fn resolve(&mut self, target: Target) -> usize {
+        let found = match target {
+            Target::Machine(number) => {
+                usize::try_from(number.saturating_sub(1)).ok().map(|at| at % self.hosts.len())
+            }
+            Target::Leader => self.hosts.iter().position(|host| host.is_leader),
+            Target::Follower => self.hosts.iter().position(|host| !host.is_leader),
+        };
+        found.unwrap_or_else(|| self.random.index(self.hosts.len()))
+    }
+
+    fn execute(&mut self, context: &Context, action: &Action) -> Step {
+        let (target, fault, lasts) = match *action {
+            Action::Fault { target, fault, lasts } => (target, fault, lasts),
+            Action::Admin {
+                op: op @ (AdminOp::Transfer(target) | AdminOp::Demote(target) | AdminOp::Promote(target)),
+                ..
+            } => {
+                let (leader, node) = (self.resolve(Target::Leader), NodeId(self.resolve(target) as u64 + 1));
+                self.hosts[leader].orders.push((op, node));
+                return Ok(());
+            }
+            _ => return Err(Abort::Skipped("it needs servers")),
+        };
+        let at = self.resolve(target);
+        let disk = self.hosts[at].machine.disk();
+        match fault {
+            Fault::Crash(power) => self.crash(context, at, power, lasts),
+            Fault::Stop => self.crash(context, at, PowerLoss::None, lasts),
+            Fault::CrashAll => (0..self.hosts.len()).for_each(|at| {
+                let later = self.random.duration(Duration::ZERO, RESTART_SPREAD);
+                self.crash(context, at, PowerLoss::Whole, lasts + later);
+            }),
+            Fault::CrashInWrite(operation) => {
+                disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
+            }
+            Fault::FailSync => disk.fail_next(disk::Operation::SyncData, disk::Fault::Broken),
+            lasting => self.faults.begin(at, lasting, lasts),
+        }
+        self.hosts[at].was_exhausted |= matches!(fault, Fault::FullDisk | Fault::NoDescriptors);
+        Ok(())
+    }
+
+    fn heal(&mut self) {
+        self.is_healed = true;
+        self.faults.end_until(Duration::MAX);
+        for host in &mut self.hosts {
+            host.machine.disk().stop_failing();
+            host.start_at = Duration::ZERO;
+        }
+    }
+}

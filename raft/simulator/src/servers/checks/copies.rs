@@ -1,0 +1,117 @@
+//! Finds out what the disks of the servers have, and whether the servers can repair each other with that.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use quorate::{
+    EntryId, GroupId, HardState,
+    internals::{GroupContents, LogContents, StoredEntry},
+};
+
+use crate::{
+    disk::{SimulatedFileSystem, Unsynced},
+    servers::api::DIRECTORY,
+};
+
+/// Returns the durable part of the log on a disk, or why a server could not open it.
+pub(in crate::servers) fn read_log(disk: &SimulatedFileSystem) -> Result<LogContents, String> {
+    read_log_with(disk, Unsynced::Lost)
+}
+
+/// Returns what a server would find after a restart that does this to unsynced data.
+pub(in crate::servers) fn read_log_with(
+    disk: &SimulatedFileSystem,
+    unsynced: Unsynced,
+) -> Result<LogContents, String> {
+    let copy = disk.fork(0);
+    copy.stop_failing();
+    copy.restart_with(unsynced);
+    LogContents::read(&copy, &Path::new(DIRECTORY).join("log")).map_err(|error| error.to_string())
+}
+
+/// Returns what a server has promised in each group: its term, its vote, and that it has all entries up to the last one.
+pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
+    let last = |group: &GroupContents| group.entries.last().map_or(group.base, |entry| entry.id);
+    log.groups.iter().map(|(id, group)| (*id, group.hard_state, last(group))).collect()
+}
+
+/// Something that a replica cannot read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::servers) enum Item {
+    Entry(GroupId, EntryId),
+    Snapshot(GroupId, EntryId),
+    /// One copy of a header or of a record.
+    Copy,
+}
+
+/// The logs of all servers.
+pub(in crate::servers) struct Copies {
+    /// By the indexes of their hosts.
+    pub(in crate::servers) logs: BTreeMap<usize, LogContents>,
+    /// The hosts of the voters. Empty if they may be changing.
+    pub(in crate::servers) voters: Vec<usize>,
+    /// The hosts that a member has removed from the cluster already. Nobody may ask them for a copy any more.
+    pub(in crate::servers) removed: BTreeSet<usize>,
+}
+
+impl Copies {
+    /// Returns everything that is damaged, with its host.
+    pub(in crate::servers) fn damaged(&self) -> BTreeSet<(usize, Item)> {
+        let mut damaged = BTreeSet::new();
+        for (at, log) in &self.logs {
+            damaged.extend(log.has_lost_copies.then_some((*at, Item::Copy)));
+            for (id, group) in &log.groups {
+                let entries = group.entries.iter().filter(|entry| entry.place.is_none());
+                damaged.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
+                damaged
+                    .extend(group.is_snapshot_damaged.then_some((*at, Item::Snapshot(*id, group.snapshot))));
+            }
+        }
+        damaged
+    }
+
+    /// Returns what is damaged, may be committed, and is intact on no server.
+    pub(in crate::servers) fn lost(&self) -> BTreeSet<(usize, Item)> {
+        self.damaged().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
+    }
+
+    /// Returns the replicas of a group, with their hosts.
+    pub(in crate::servers) fn replicas(
+        &self,
+        group: GroupId,
+    ) -> impl Iterator<Item = (usize, &GroupContents)> {
+        self.logs.iter().filter_map(move |(at, log)| Some((*at, log.groups.get(&group)?)))
+    }
+
+    fn can_repair(&self, owner: usize, item: Item) -> bool {
+        let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return true };
+        let sources = || self.replicas(group).filter(|(at, _)| *at == owner || !self.removed.contains(at));
+        let intact = sources().filter(|(_, replica)| !replica.is_snapshot_damaged);
+        let snapshot = intact.map(|(_, replica)| replica.snapshot.index).max().unwrap_or_default();
+        let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
+        id.index <= snapshot
+            || match item {
+                // If the entries in between are damaged, they are items of their own.
+                Item::Snapshot(..) => copies.any(|(replica, _)| replica.base.index <= snapshot),
+                Item::Entry(..) | Item::Copy => {
+                    copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)
+                }
+            }
+    }
+
+    /// Returns whether a majority of the voters does not have an entry.
+    fn is_uncommitted(&self, group: GroupId, id: EntryId) -> bool {
+        let voters = self.replicas(group).filter(|(at, _)| self.voters.contains(at));
+        let (without, with): (Vec<_>, Vec<_>) =
+            voters.partition(|(_, replica)| id.index > replica.base.index && find(replica, id).is_none());
+        without.len() > with.len()
+    }
+}
+
+/// Returns the entry with this index and term, if the replica has it.
+pub(in crate::servers) fn find(replica: &GroupContents, id: EntryId) -> Option<&StoredEntry> {
+    let position = id.index.0.checked_sub(replica.base.index.0 + 1)?;
+    replica.entries.get(usize::try_from(position).ok()?).filter(|entry| entry.id == id)
+}

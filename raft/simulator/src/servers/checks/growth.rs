@@ -1,0 +1,61 @@
+//! Checks that no group keeps the shared log from shrinking, not even one that has failed or is damaged.
+
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+
+use super::copies::read_log;
+use crate::servers::{api::DIRECTORY, hosts::Hosts, shared::Context};
+
+/// A log may have this many times the size of its entries. It tries to stay below half of that.
+const BYTES_PER_NEEDED_BYTE: u64 = 8;
+
+/// What is known about the sizes of the logs.
+pub(in crate::servers) struct Growth {
+    context: Context,
+    due: Duration,
+    /// For each host whose log is too large: its oldest segment, and the number of segments when that was noticed.
+    too_large: BTreeMap<usize, (PathBuf, usize)>,
+}
+
+impl Growth {
+    pub(in crate::servers) fn new(context: &Context) -> Self {
+        Self { context: context.clone(), due: Duration::ZERO, too_large: BTreeMap::new() }
+    }
+
+    /// A log that is too large must free its oldest segment before it has twice as many.
+    pub(in crate::servers) fn tick(&mut self, hosts: &Hosts) {
+        if self.context.now() < self.due {
+            return;
+        }
+        self.due = self.context.now() + Duration::from_secs(1);
+        for (at, host) in hosts.iter().enumerate() {
+            let (disk, prefix) = (host.machine.disk(), format!("{DIRECTORY}/log/segment-"));
+            let mut segments = disk.files();
+            segments.retain(|path| path.to_string_lossy().starts_with(&prefix));
+            let before = self.too_large.remove(&at).filter(|(oldest, _)| segments.first() == Some(oldest));
+            let Some(log) = (segments.len() > 5).then(|| read_log(&disk).ok()).flatten() else { continue };
+            let places =
+                log.groups.values().flat_map(|group| &group.entries).filter_map(|entry| entry.place.as_ref());
+            let needed: u64 = places.map(|(_, bytes)| bytes.end - bytes.start).sum();
+            // Entries before a snapshot may stay where they are for a follower that catches up.
+            let is_kept = log.groups.values().any(|group| {
+                group.base.index < group.snapshot.index
+                    && group.entries.first().is_some_and(|entry| {
+                        entry.place.as_ref().is_some_and(|(path, _)| *path == segments[0])
+                    })
+            });
+            if is_kept
+                || segments.len() as u64 * self.context.plan.nodes.segment_bytes
+                    < needed * BYTES_PER_NEEDED_BYTE
+            {
+                continue;
+            }
+            let (oldest, count) = before.unwrap_or((segments[0].clone(), segments.len()));
+            if segments.len() >= 2 * count {
+                let message =
+                    format!("m{} has {} segments for {needed} bytes of entries", at + 1, segments.len());
+                self.context.violate(0, "the log shrinks", message);
+            }
+            self.too_large.insert(at, (oldest, count));
+        }
+    }
+}

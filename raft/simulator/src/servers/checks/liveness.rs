@@ -1,0 +1,141 @@
+//! Checks that the cluster settles when nothing fails, and that clients are served whenever a majority is reachable.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::repairs::check_repairs_last;
+use crate::{
+    plan::ClientRoute,
+    servers::{
+        Step, clients,
+        cluster::ServerCluster,
+        hosts::{Host, Hosts},
+        ledger::{LATEST, View},
+        operators::failures::check_skips,
+        program::Status,
+        scenarios::{divergence::check_digests, health::await_health},
+        shared::{ClientId, ProbeKind},
+        workload::{self, check_workloads},
+    },
+};
+
+/// The guarantee that clients are served while a majority of their group is reachable.
+pub(in crate::servers) const PROGRESS: &str = "progress of clients";
+
+/// Ends all faults, and checks the cluster for the last time.
+pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
+    cluster.context.note("the liveness phase begins");
+    cluster.heal()?;
+    check_repairs_last(cluster)?;
+    cluster.context.lock().is_idle = true;
+    if workload::programs::has_earlier() {
+        // The next probe compares the states, which is only possible in the new version.
+        cluster.converge()?;
+    }
+    if workload::exists() {
+        cluster.probe(ProbeKind::Call, cluster.context.wanted_groups())?;
+    } else {
+        cluster.probe(ProbeKind::Requests, cluster.context.wanted_groups())?;
+        let group = cluster.random.pick(&cluster.context.wanted_groups()).copied();
+        cluster.probe(ProbeKind::Notification, group.into_iter().collect())?;
+    }
+    cluster.converge()?;
+    check_skips(&cluster.hosts)?;
+    check_digests(cluster)?;
+    if !workload::exists() {
+        await_health(cluster)?;
+    }
+    check_workloads(cluster)
+}
+
+pub(in crate::servers) fn why_group_unsettled(
+    hosts: &Hosts,
+    group: usize,
+    status: &Status,
+) -> Option<String> {
+    let state = &hosts.context.lock().groups[group];
+    let Some(overview) = status.group(group) else {
+        return state.is_wanted.then(|| format!("no group {group}"));
+    };
+    let is_placed = !hosts.context.plan.groups[group - 1].voters.is_empty();
+    let replicas_min = if is_placed { 1 } else { status.voters.len().min(3) };
+    let is_voter =
+        |server: &String| status.voters.iter().any(|node| status.addresses.get(node) == Some(server));
+    let learners: BTreeSet<_> =
+        status.learners.iter().filter_map(|node| status.addresses.get(node)).collect();
+    let is_settled = state.is_wanted
+        && !state.removed.contains(&overview.id)
+        && status.started.get(&group) == Some(&state.incarnation)
+        && !overview.is_moving
+        && overview.servers.len() >= replicas_min
+        && overview.servers.iter().all(is_voter)
+        && learners == overview.learners.iter().collect();
+    (!is_settled).then(|| format!("{overview:?}, and has started {:?}", status.started))
+}
+
+/// Returns how long the commands may take that clients have abandoned. With the smallest limits, a server executes one
+/// command of a connection at a time, in up to two round trips, and reads no later request before its queue is short.
+pub(in crate::servers) fn backlog_time(hosts: &Hosts) -> Duration {
+    4 * hosts.context.plan.network.delay_max * hosts.context.lock().abandoned_commands
+}
+
+/// Describes a client that has not completed the probe, if there is one.
+pub(in crate::servers) fn unserved(cluster: &ServerCluster) -> Option<String> {
+    let serves = |at: &usize| {
+        let host = &cluster.hosts[*at];
+        host.running.is_some()
+            && host.is_established
+            && cluster.context.lock().blocked != Some(*at)
+            && !cluster.operators.is_removing(*at)
+    };
+    let hosts: Vec<_> = cluster.hosts.wanted().into_iter().filter(serves).map(Some).collect();
+    let shared = cluster.context.lock();
+    clients::programs(&cluster.context.plan).find_map(|(number, program)| {
+        let hosts = if program.route == ClientRoute::Local { &hosts[..] } else { &[None] };
+        hosts.iter().find_map(|host| {
+            let result = shared.probe_results.get(&ClientId { number, host: *host });
+            let waits_for = result.map_or(Some("an earlier request"), Option::as_deref)?;
+            let place = host.map_or(String::new(), |at| format!(" on m{}", at + 1));
+            Some(format!("client {number}{place} ({program:?}) still waits for {waits_for}"))
+        })
+    })
+}
+
+/// Describes a replica that lacks a command or a version, if there is one.
+pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<String> {
+    let (incarnation, latest) = {
+        let state = &hosts.context.lock().groups[group];
+        (state.incarnation, state.history.latest)
+    };
+    let is_upgraded = hosts.iter().all(|host| !host.is_wanted || host.options.is_latest);
+    let servers: Option<BTreeSet<_>> =
+        hosts.statuses().find_map(|status| Some(status.group(group)?.servers.iter().cloned().collect()));
+    let mut first: Option<View> = None;
+    hosts.wanted().into_iter().find_map(|at| {
+        let host: &Host = &hosts[at];
+        let has_replica = host.options.is_learner || servers.as_ref().is_none_or(|servers| servers.contains(&host.address()));
+        let output = host.running.as_ref()?.output.lock();
+        let sample = output.samples.get(&group).and_then(|samples| samples.front());
+        let is_right = match sample.filter(|sample| sample.incarnation == incarnation) {
+            Some(sample) => {
+                let view = &sample.contents.view;
+                has_replica
+                    && view.position >= latest
+                    && sample.contents.positions.len() as u64 == view.position
+                    && (!is_upgraded || view.upgrades + 1 == LATEST)
+                    && first.get_or_insert_with(|| view.clone()) == view
+            }
+            None => !has_replica && sample.is_none(),
+        };
+        let view = sample.map(|sample| &sample.contents.view);
+        (!is_right).then(|| {
+            format!("m{} has {view:?} in group {group} of {servers:?}; clients saw {latest}, and another has {first:?}", at + 1)
+        })
+    })
+}
+
+/// Returns whether a new server waits for a snapshot that a state on disk cannot make, because it has failed.
+pub(in crate::servers) fn is_join_stuck(hosts: &Hosts) -> bool {
+    hosts.context.is_on_disk()
+        && hosts.statuses().any(|status| !status.failures.is_empty())
+        && hosts.iter().any(|host| host.status().is_some() && !host.is_established)
+}

@@ -1,0 +1,216 @@
+//! Checks that servers repair their damaged data, and takes damage back that has become too much.
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use super::copies::{Copies, Item, promises, read_log};
+use crate::{
+    counts::Count,
+    disk::SimulatedFileSystem,
+    plan::PowerLoss,
+    servers::{
+        Step,
+        cluster::ServerCluster,
+        hosts::{Directory, Host, Hosts, RESTART_AFTER},
+        operators::Operators,
+        program::Status,
+        require,
+        scenarios::damage::places::{Defect, Kind, is_small_file},
+        shared::Context,
+    },
+};
+
+pub(in crate::servers) const REPAIR: &str = "repair of damaged data";
+
+/// The interval at which the disks are read, while there is damage.
+pub(in crate::servers) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// If all servers have run for this long without any fault, none of them may still wait for a repair before it starts.
+const REPAIR_MAX: Duration = Duration::from_secs(15);
+
+/// What the simulation knows about the repairs.
+pub(in crate::servers) struct Repairs {
+    context: Context,
+    /// When the disks are read next. `None` if no damage was found last time.
+    check_at: Option<Duration>,
+    /// What was damaged at that time.
+    damaged: BTreeSet<(usize, Item)>,
+    /// The last time at which a server was down, or may have been unable to reach another one.
+    incomplete_at: Duration,
+    /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
+    removed: BTreeSet<usize>,
+    /// The hosts that had damage, and have to show that they start again.
+    hit: BTreeSet<usize>,
+    /// Whether a scenario has damaged the last copy of an entry on purpose.
+    pub(in crate::servers) is_loss_intended: bool,
+}
+
+impl Repairs {
+    pub(in crate::servers) fn new(context: &Context) -> Self {
+        let (check_at, damaged, incomplete_at, removed, hit, is_loss_intended) = Default::default();
+        Self { context: context.clone(), check_at, damaged, incomplete_at, removed, hit, is_loss_intended }
+    }
+
+    pub(in crate::servers) fn apply_defect(&mut self, hosts: &mut Hosts, at: usize, defect: &Defect) {
+        let host = &mut hosts[at];
+        if let Ok(count) = defect.apply(&host.machine.disk()) {
+            host.disk_history.has_bad_block |= defect.kind == Kind::Unreadable && host.running.is_some();
+            self.context.note(format!("m{}: {defect:?}", at + 1));
+            self.context.count(count);
+            self.hit.insert(at);
+            self.context.lock().checker.on_disk_damaged(at);
+        }
+    }
+
+    /// Reads the logs of the members.
+    pub(in crate::servers) fn copies(&self, hosts: &Hosts) -> Copies {
+        self.copies_on(hosts, SimulatedFileSystem::clone)
+    }
+
+    fn copies_on(&self, hosts: &Hosts, disk: impl Fn(&SimulatedFileSystem) -> SimulatedFileSystem) -> Copies {
+        let is_member = |at: &usize| matches!(hosts[*at].directory, Directory::Of(_));
+        let log = |at: usize| Some((at, read_log(&disk(&hosts[at].machine.disk())).ok()?));
+        let logs = hosts.wanted().into_iter().filter(is_member).filter_map(log).collect();
+        let voters = if hosts.is_reconfiguring { Vec::new() } else { hosts.voters() };
+        Copies { logs, voters, removed: self.removed.clone() }
+    }
+
+    pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators) {
+        let is_down = |host: &Host| host.is_wanted && host.running.is_none();
+        if hosts.iter().any(is_down) || !hosts.is_without_faults() || hosts.network.has_foreign_servers() {
+            self.incomplete_at = self.context.now();
+        }
+        let is_removed = |at: &usize| {
+            let Directory::Of(node) = hosts[*at].directory else { return false };
+            let is_listed =
+                |status: &Status| status.voters.contains(&node) || status.learners.contains(&node);
+            operators.is_removing(*at)
+                && (self.removed.contains(at)
+                    || hosts.statuses().any(|status| status.is_voter() && !is_listed(&status)))
+        };
+        self.removed = (0..hosts.len()).filter(is_removed).collect();
+        if self.check_at.is_some_and(|at| at <= self.context.now()) {
+            self.check_copies(hosts);
+        }
+    }
+
+    /// Finds out what is damaged now. If the damage has taken the last copy of something, takes it back.
+    pub(in crate::servers) fn check_copies(&mut self, hosts: &mut Hosts) {
+        let copies = self.copies(hosts);
+        let (damaged, lost) = (copies.damaged(), copies.lost());
+        for (at, item) in self.damaged.difference(&damaged) {
+            self.context.note(format!("m{} no longer has damage in {item:?}", at + 1));
+        }
+        for (at, item) in damaged.difference(&self.damaged) {
+            self.context.note(format!("m{} has damage in {item:?}", at + 1));
+            match item {
+                Item::Entry(..) => self.context.count(Count::EntriesDamaged),
+                Item::Snapshot(..) => self.context.count(Count::SnapshotsDamaged),
+                Item::Copy => {}
+            }
+        }
+        self.check_at = (!damaged.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
+        self.damaged = damaged;
+        // The entries of a torn write are lost without any damage, and the servers must cope with that.
+        if !lost.is_empty() {
+            for (at, item) in lost.difference(&self.copies_on(hosts, undamaged).lost()) {
+                undo_damage(hosts, *at, &format!("no server has {item:?} intact"));
+            }
+        }
+    }
+
+    /// Returns whether another server has damage or a torn write that it cannot repair without this one.
+    pub(in crate::servers) fn needs(&self, hosts: &Hosts, at: usize) -> bool {
+        let mut copies = Copies { voters: Vec::new(), ..self.copies(hosts) };
+        copies.logs.remove(&at);
+        !copies.lost().is_empty()
+    }
+
+    /// Returns whether a server may have waited in vain for a repair until now.
+    pub(in crate::servers) fn may_wait(&self) -> bool {
+        self.is_loss_intended || self.context.now() < self.incomplete_at + REPAIR_MAX
+    }
+}
+
+/// Takes back the damage on a server that is about to start, if its log cannot tell any more what the damaged places held.
+pub(in crate::servers) fn check_log_before_start(hosts: &mut Hosts, at: usize) {
+    let (host, disk) = (&hosts[at], hosts[at].machine.disk());
+    if !matches!(host.directory, Directory::Damaged(_))
+        && !disk.damaged_files().is_empty()
+        && let Ok(intact) = read_log(&undamaged(&disk))
+        && !read_log(&disk).is_ok_and(|log| promises(&log) == promises(&intact))
+    {
+        undo_damage(hosts, at, "both copies of a record are lost");
+    }
+}
+
+fn undo_damage(hosts: &mut Hosts, at: usize, reason: &str) {
+    let disk = hosts[at].machine.disk();
+    if disk.damaged_files().is_empty() {
+        return;
+    }
+    hosts.context.note(format!("the damage on m{} is taken back, because {reason}", at + 1));
+    hosts.context.count(Count::DamageUndone);
+    if hosts[at].running.is_some() {
+        hosts.crash(at, PowerLoss::None, RESTART_AFTER);
+        hosts.disturb();
+    }
+    disk.undo_damage();
+}
+
+/// Waits until no entry or snapshot is damaged. All servers must be running, without faults.
+pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
+    cluster.repairs.check_copies(&mut cluster.hosts);
+    cluster.expect(|cluster| {
+        let damaged = cluster.repairs.damaged.first();
+        let damaged = damaged.map(|(at, item)| format!("m{} has not repaired {item:?}", at + 1));
+        damaged.or_else(|| cluster.why_unsettled())
+    })
+}
+
+/// Skips an action that takes a server's data away, unless all other copies are intact.
+pub(in crate::servers) fn require_no_damage(cluster: &mut ServerCluster) -> Step {
+    cluster.repairs.check_copies(&mut cluster.hosts);
+    let is_repaired = cluster.run_until(5 * CHECK_INTERVAL, |cluster| cluster.repairs.damaged.is_empty())?;
+    require(is_repaired, "other servers may need its data for their repairs")
+}
+
+/// Starts all servers again that had damage. They must find their repairs, and must restore their small files.
+pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
+    let damaged = |host: &Host| {
+        let is_member = host.is_wanted && matches!(host.directory, Directory::Of(_));
+        if is_member { host.machine.disk().damaged_files() } else { Vec::new() }
+    };
+    let mut hosts = cluster.hosts.wanted();
+    hosts.retain(|at| cluster.repairs.hit.contains(at) || !damaged(&cluster.hosts[*at]).is_empty());
+    if hosts.is_empty() {
+        return Ok(());
+    }
+    for &at in &hosts {
+        let is_member = matches!(cluster.hosts[at].directory, Directory::Of(_));
+        if let Some(error) = read_log(&cluster.hosts[at].machine.disk()).err().filter(|_| is_member) {
+            return Err(cluster.context.violate(
+                0,
+                REPAIR,
+                format!("m{} would not start after its repairs: {error}", at + 1),
+            ));
+        }
+        cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
+        cluster.context.count(Count::RestartsAfterRepairs);
+    }
+    cluster.hosts.disturb();
+    cluster.heal()?;
+    // A damaged record in `applying` is ignored.
+    let is_left = |path: &PathBuf| is_small_file(path) && !path.ends_with("applying");
+    let left =
+        hosts.iter().find_map(|at| Some((at, damaged(&cluster.hosts[*at]).into_iter().find(is_left)?)));
+    left.map_or(Ok(()), |(at, path)| {
+        Err(cluster.context.violate(0, REPAIR, format!("{} on m{} is still damaged", path.display(), at + 1)))
+    })
+}
+
+/// Returns a copy of a disk without its damage.
+fn undamaged(disk: &SimulatedFileSystem) -> SimulatedFileSystem {
+    let copy = disk.fork(0);
+    copy.undo_damage();
+    copy
+}

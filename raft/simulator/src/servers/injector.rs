@@ -1,0 +1,182 @@
+//! Begins and ends the faults that last for a while: those of networks, processes, disks and clocks.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use super::{
+    hosts::ip,
+    network::{CLIENTS, PROXY},
+    shared::Context,
+};
+use crate::{
+    os::{Link, Machine, Process},
+    plan::{Direction, Fault, NetworkConditions},
+    trace::What,
+};
+
+/// Longer than any action takes.
+pub(super) const UNTIL_ENDED: Duration = Duration::from_secs(3600);
+
+/// The properties of a [slow](Fault::SlowLinks) link.
+const SLOW: Link = Link {
+    min_latency: Duration::from_millis(40),
+    max_latency: Duration::from_millis(150),
+    bytes_per_second: 50_000,
+    buffer_bytes: 16 << 10,
+};
+
+/// The faults that have begun and not ended. A machine works normally again after the last of several equal ones.
+pub(super) struct Injector {
+    context: Context,
+    /// The machines for servers, each with the last process that was started there.
+    machines: Vec<(Machine, Option<Process>)>,
+    /// The index of each fault's machine, the fault, and its end.
+    active: Vec<(usize, Fault, Duration)>,
+    /// The pairs of machines between which packets are lost, in one direction.
+    blocked: BTreeSet<(IpAddr, IpAddr)>,
+}
+
+fn link(network: NetworkConditions) -> Link {
+    let usual = Link::default();
+    let bytes_per_second = network.bandwidth.unwrap_or(usual.bytes_per_second);
+    Link { min_latency: network.delay_min, max_latency: network.delay_max, bytes_per_second, ..usual }
+}
+
+impl Injector {
+    pub(super) fn new(context: &Context, machines: impl Iterator<Item = Machine>) -> Self {
+        context.os.set_default_link(link(context.plan.network));
+        let machines = machines.map(|machine| (machine, None)).collect();
+        let injector =
+            Self { context: context.clone(), machines, active: Vec::new(), blocked: BTreeSet::new() };
+        (0..injector.machines.len()).for_each(|at| injector.update_machine(at));
+        injector
+    }
+
+    /// Records the process that later pauses of a machine affect.
+    pub(super) fn on_start(&mut self, at: usize, process: Process) {
+        self.machines[at].1 = Some(process);
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.active.is_empty()
+    }
+
+    pub(super) fn has(&self, at: usize, fault: Fault) -> bool {
+        self.of(at).any(|active| active == fault)
+    }
+
+    /// Returns the faults of a machine, the latest first.
+    fn of(&self, at: usize) -> impl Iterator<Item = Fault> {
+        self.active.iter().rev().filter(move |(machine, ..)| *machine == at).map(|(_, fault, _)| *fault)
+    }
+
+    /// Returns the conditions of the network.
+    pub(super) fn conditions(&self) -> NetworkConditions {
+        let degraded = self.active.iter().rev().find_map(|(_, fault, _)| match fault {
+            Fault::DegradeNetwork(conditions) => Some(*conditions),
+            _ => None,
+        });
+        degraded.unwrap_or(self.context.plan.network)
+    }
+
+    /// Returns whether the packets from one server to another are lost.
+    pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.active.iter().any(|&(at, fault, _)| match fault {
+            Fault::Isolate(way) => {
+                (at == from && way != Direction::Inbound) || (at == to && way != Direction::Outbound)
+            }
+            Fault::Unreachable => at == from || at == to,
+            Fault::Partition(side) => ((side | 1 << at) >> from & 1) != ((side | 1 << at) >> to & 1),
+            Fault::Cut(peer) => at == from && peer == to as u64 + 1,
+            _ => false,
+        })
+    }
+
+    pub(super) fn has_firewall(&self, one: usize, other: usize) -> bool {
+        let refuses = |at, peer: usize| {
+            self.has(at, Fault::Firewall(None)) || self.has(at, Fault::Firewall(Some(peer as u64 + 1)))
+        };
+        refuses(one, other) || refuses(other, one)
+    }
+
+    pub(super) fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
+        if fault == Fault::ClockJump {
+            return self.machines[at].0.jump_clock(lasts);
+        }
+        self.active.push((at, fault, self.context.now() + lasts));
+        self.apply(at, fault);
+    }
+
+    /// Ends the faults that are due at this time or earlier.
+    pub(super) fn end_until(&mut self, time: Duration) {
+        while let Some(position) = self.active.iter().position(|(.., end)| *end <= time) {
+            let (at, fault, _) = self.active.remove(position);
+            self.context.note(format!("m{}: {fault:?} ends", at + 1));
+            self.apply(at, fault);
+        }
+    }
+
+    /// Applies or undoes the effect of a fault that has begun or ended.
+    fn apply(&mut self, at: usize, fault: Fault) {
+        let (is_active, (machine, process)) = (self.has(at, fault), &self.machines[at]);
+        match fault {
+            Fault::FullDisk => machine.disk().set_capacity(is_active.then(|| machine.disk().used_bytes())),
+            Fault::NoDescriptors => machine.disk().withhold_descriptors(is_active),
+            Fault::Pause => {
+                let change = if is_active { Process::pause } else { Process::resume };
+                process.iter().filter(|process| process.is_alive()).for_each(change);
+                self.context.record_on(at, &What::Paused(is_active));
+            }
+            Fault::StallDisk | Fault::SlowDisk(_) | Fault::SlowStateMachine(_) | Fault::ClockRate(_) => {
+                self.update_machine(at);
+            }
+            _ => self.update_links(),
+        }
+    }
+
+    fn update_machine(&self, at: usize) {
+        let (disks, machine) = (&self.context.plan.disks, &self.machines[at].0);
+        let (mut sync, mut apply, mut rate) = (Duration::ZERO, Duration::ZERO, None);
+        for fault in self.of(at) {
+            match fault {
+                Fault::SlowDisk(time) => sync = sync.max(time),
+                Fault::SlowStateMachine(time) => apply = apply.max(time),
+                Fault::ClockRate(millionths) => rate = rate.or(Some(millionths)),
+                _ => {}
+            }
+        }
+        machine.set_sync_time(disks.sync_min.max(sync), disks.sync_max.max(sync));
+        machine.stall_disk(self.has(at, Fault::StallDisk));
+        machine.set_clock_rate(rate.unwrap_or_default());
+        self.context.lock().apply_times.insert(machine.host(), apply);
+    }
+
+    fn update_links(&mut self) {
+        let (os, usual, mut blocked) = (&self.context.os, link(self.conditions()), BTreeSet::new());
+        for at in 0..self.machines.len() {
+            let own = ip(0, at + 1);
+            let servers = (0..self.machines.len()).filter(|other| *other != at);
+            let servers = servers.map(|other| (Some(other), ip(0, other + 1)));
+            for (other, peer) in servers.chain([1, CLIENTS, PROXY].map(|number| (None, ip(1, number)))) {
+                let is_slow = if let Some(other) = other {
+                    blocked.extend(self.is_cut(at, other).then_some((own, peer)));
+                    os.set_refusing(own, peer, self.has_firewall(at, other));
+                    if self.has_firewall(at, other) {
+                        os.reset_connections(own, peer);
+                    }
+                    self.has(other, Fault::SlowLinks)
+                } else {
+                    if self.has(at, Fault::Unreachable) {
+                        blocked.extend([(own, peer), (peer, own)]);
+                    }
+                    self.has(at, Fault::SlowClientLinks)
+                };
+                let link = if is_slow || self.has(at, Fault::SlowLinks) { SLOW } else { usual };
+                os.set_link(own, peer, link);
+                os.set_link(peer, own, link);
+            }
+        }
+        self.blocked.difference(&blocked).for_each(|(from, to)| os.unblock(*from, *to));
+        blocked.difference(&self.blocked).for_each(|(from, to)| os.block(*from, *to));
+        self.blocked = blocked;
+    }
+}

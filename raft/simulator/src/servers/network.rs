@@ -1,0 +1,116 @@
+//! The network between the machines: connections that break, the proxy of some clients, and servers of other clusters.
+
+use std::{io, net::Shutdown, time::Duration};
+
+use super::{api, hosts::ip, shared::Context};
+use crate::{
+    counts::Count,
+    os::{
+        self, Process,
+        net::{TcpListener, TcpStream},
+    },
+    plan::NetworkConditions,
+    random::Random,
+};
+
+/// The machines without servers, by their numbers in their own network. Number 1 is that of the operators.
+pub(super) const CLIENTS: usize = 2;
+pub(super) const CLIENTS_BEHIND_PROXY: usize = 3;
+pub(super) const PROXY: usize = 4;
+const FOREIGN: usize = 5;
+
+pub(super) struct Network {
+    /// The number of machines for servers.
+    hosts: usize,
+    /// The servers that do not belong to the cluster, each with its address and its end.
+    foreign: Vec<(Process, String, Duration)>,
+    /// Whether the server runs that operators name by mistake.
+    has_wrong_server: bool,
+    /// Whether connections break, as often as the plan says.
+    pub(super) is_unreliable: bool,
+    random: Random,
+}
+
+/// Returns the address at which the proxy forwards to the server on a host.
+pub(super) fn proxy_address(host: usize) -> String {
+    format!("{}:{}", ip(1, PROXY), 8000 + host)
+}
+
+impl Network {
+    pub(super) fn new(context: &Context, hosts: usize) -> Self {
+        let random = Random::new(context.plan.seed, "network");
+        Self { hosts, foreign: Vec::new(), has_wrong_server: false, is_unreliable: true, random }
+    }
+
+    /// Returns the address of a running server of another cluster, which was never an address of this one.
+    pub(super) fn foreign_address(&mut self, context: &Context) -> String {
+        let address = format!("{}:7000", ip(1, FOREIGN));
+        if !std::mem::replace(&mut self.has_wrong_server, true) {
+            let (process, context, address) = (
+                context.os.add_machine("foreign", ip(1, FOREIGN)).start_process("foreign"),
+                context.clone(),
+                address.clone(),
+            );
+            process.spawn("main", move || api::run_foreign_server(&context, api::DIRECTORY, &address));
+        }
+        address
+    }
+
+    pub(super) fn has_foreign_server(&self, address: &str) -> bool {
+        self.foreign.iter().any(|(_, taken, _)| taken == address)
+    }
+
+    pub(super) fn has_foreign_servers(&self) -> bool {
+        !self.foreign.is_empty()
+    }
+
+    /// Registers a process that uses an address of the cluster until `end`.
+    pub(super) fn add_foreign_server(&mut self, process: Process, address: String, end: Duration) {
+        self.foreign.push((process, address, end));
+    }
+
+    /// Stops the servers of other clusters whose time is over, and breaks connections.
+    pub(super) fn tick(&mut self, context: &Context, conditions: NetworkConditions) {
+        let now = context.now();
+        let ended = self.foreign.extract_if(.., |(process, _, end)| *end <= now || !process.is_alive());
+        ended.for_each(|(process, ..)| process.kill());
+        let any_server = |random: &mut Random| ip(0, 1 + random.index(self.hosts));
+        // TCP hides lost packets, unless the connection breaks.
+        if self.is_unreliable && self.random.per_mille(conditions.lost) {
+            context.os.reset_connections(any_server(&mut self.random), any_server(&mut self.random));
+        }
+        if self.is_unreliable && self.random.per_mille(context.plan.clients.lost) {
+            let client = ip(1, [CLIENTS, PROXY][self.random.index(2)]);
+            let broken = context.os.reset_connections(client, any_server(&mut self.random));
+            context.lock().counts.add(Count::ConnectionsBroken, broken as u64);
+        }
+    }
+
+    /// Stops all servers of other clusters at addresses of this one. A server without data could join them.
+    pub(super) fn stop_foreign_servers(&mut self) {
+        self.foreign.drain(..).for_each(|(process, ..)| process.kill());
+    }
+}
+
+/// Forwards each connection to the current address of the server on a host.
+pub(super) fn run_proxy(context: &Context, host: usize) -> io::Result<()> {
+    let listener =
+        TcpListener::bind(proxy_address(host).parse::<std::net::SocketAddr>().map_err(io::Error::other)?)?;
+    loop {
+        let (client, _) = listener.accept()?;
+        let address = context.lock().addresses.get(&host).and_then(|address| address.parse().ok());
+        os::spawn("forward", move || -> io::Result<()> {
+            let server =
+                TcpStream::connect_timeout(&address.ok_or(io::ErrorKind::NotFound)?, Duration::from_secs(2))?;
+            let (from, to) = (server.try_clone()?, client.try_clone()?);
+            os::spawn("forward", move || forward(from, to));
+            forward(client, server);
+            Ok(())
+        });
+    }
+}
+
+fn forward(mut from: TcpStream, mut to: TcpStream) {
+    let _ended = io::copy(&mut from, &mut to);
+    let _closed = [from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)];
+}

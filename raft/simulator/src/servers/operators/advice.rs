@@ -1,0 +1,254 @@
+//! What an operator does when the program of a server has ended: what its error says.
+
+use std::time::Duration;
+
+use quorate::{
+    runtime::{StartError, StopReason},
+    server::{GroupError, JoinError, ServerError},
+    storage::OpenError,
+    transport::tcp::TcpError,
+};
+
+use super::{Operators, begin_operation};
+use crate::{
+    counts::Count,
+    plan::{AdminOp, Via},
+    servers::{
+        api::Bootstrap,
+        checks::repairs::Repairs,
+        cluster::ServerCluster,
+        hosts::{Directory, Hosts},
+        program::Exit,
+    },
+};
+
+/// How long an operator takes to read an error and to do what it says.
+const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
+
+/// After this time, the cluster has told an operator which group keeps it from replacing a server that has lost its data.
+const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
+
+impl Exit {
+    /// Returns whether the error says that an operation on a file has failed.
+    fn blames_disk(&self) -> bool {
+        let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
+        let of_node = |error: &StartError| matches!(error, StartError::Storage(_) | StartError::State(_));
+        match self {
+            Self::NotStarted(
+                ServerError::Directory { .. } | ServerError::Network(TcpError::Incarnations { .. }),
+            ) => true,
+            Self::NotStarted(ServerError::Log(error)) | Self::GroupNotStarted(GroupError::Log(error)) => {
+                of_log(error)
+            }
+            Self::NotStarted(ServerError::Node(error)) | Self::GroupNotStarted(GroupError::Node(error)) => {
+                of_node(error)
+            }
+            Self::NotStarted(ServerError::Stopped(reason)) | Self::Stopped(reason) => {
+                matches!(reason, StopReason::Storage(_) | StopReason::State(_))
+            }
+            Self::NotStarted(_) | Self::GroupNotStarted(_) => false,
+        }
+    }
+}
+
+/// Returns whether the error says that files of the directory are damaged or missing.
+const fn reports_damage(error: &ServerError) -> bool {
+    matches!(
+        error,
+        ServerError::Damaged(_)
+            | ServerError::IdentityMissing(_)
+            | ServerError::LogReplaced(_)
+            | ServerError::Log(OpenError::Damaged(_))
+    )
+}
+
+impl Operators {
+    /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if that cause
+    /// has affected the program that exits. Any other exit is a violation.
+    pub(in crate::servers) fn follow_advice(
+        &mut self,
+        hosts: &mut Hosts,
+        repairs: &Repairs,
+        at: usize,
+        exit: &Exit,
+    ) {
+        let text = match exit {
+            Exit::Stopped(StopReason::Requested) => return,
+            Exit::NotStarted(error) => error.to_string(),
+            Exit::GroupNotStarted(error) => error.to_string(),
+            Exit::Stopped(reason) => reason.to_string(),
+        };
+        self.context.note(format!("m{} exits: {text}", at + 1));
+        self.context.count(Count::AdviceTaken);
+        hosts.disturb();
+        hosts[at].start_at = Some(self.context.now() + self.reading_time());
+        let host = &mut hosts[at];
+        let is_explained = match exit {
+            Exit::NotStarted(ServerError::Removed) | Exit::Stopped(StopReason::Removed) => {
+                self.on_removed(hosts, at)
+            }
+            Exit::NotStarted(ServerError::ProgramTooOld(_))
+            | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. })
+            | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
+                if text.contains("supports it only up to version") =>
+            {
+                // An upgrade may have changed the options while the earlier program was still running.
+                host.options.is_latest = true;
+                self.context.lock().earlier_programs.contains(&host.machine.host())
+            }
+            Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(hosts, at, error),
+            Exit::NotStarted(ServerError::TimedOut(_) | ServerError::NotInList { .. }) => {
+                correct_addresses(hosts, at);
+                true
+            }
+            Exit::NotStarted(ServerError::NotRepaired { .. }) => {
+                self.context.lock().damage_warnings.insert(host.machine.host());
+                // The error says which servers must be started, or could not be reached.
+                correct_addresses(hosts, at);
+                repairs.may_wait()
+            }
+            Exit::Stopped(StopReason::Storage(_))
+                if text.contains("start this server again to repair it") =>
+            {
+                true
+            }
+            Exit::Stopped(StopReason::Hung(_)) => host.disk_history.has_stalled,
+            _ if exit.blames_disk() && host.has_disk_fault() => true,
+            // A server that runs must wait for room and for descriptors. One that starts need not.
+            Exit::NotStarted(_) | Exit::GroupNotStarted(_)
+                if exit.blames_disk() && host.disk_history.was_exhausted =>
+            {
+                true
+            }
+            // `OnDiskStateMachine` says that an error of the user's database stops the server.
+            Exit::Stopped(StopReason::State(_))
+                if self.context.is_on_disk() && host.disk_history.was_exhausted =>
+            {
+                true
+            }
+            _ if exit.blames_disk()
+                && host.disk_history.has_bad_block
+                && text.contains("cannot write to") =>
+            {
+                true
+            }
+            Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(hosts, at),
+            _ => false,
+        };
+        if !is_explained {
+            self.context.violate(0, "servers stop only for a reason", format!("m{}: {text}", at + 1));
+        }
+    }
+
+    fn reading_time(&mut self) -> Duration {
+        self.random.duration(READING.0, READING.1)
+    }
+
+    /// Handles a server that says that it was removed. Returns whether that can be true.
+    fn on_removed(&mut self, hosts: &mut Hosts, at: usize) -> bool {
+        if self.is_removing(at) {
+            self.retire(hosts, at);
+            return true;
+        }
+        // A join may time out, and an old copy may belong to a member that was replaced.
+        let is_possible = !hosts[at].is_established || hosts[at].directory == Directory::Restored;
+        self.start_as_new_member(hosts, at);
+        is_possible
+    }
+
+    /// Does what the error says: "If every group has a leader without this server, move its directory aside, and
+    /// start it with `join` and `take_over`." Returns whether the directory was damaged.
+    fn on_damaged(&mut self, hosts: &mut Hosts, at: usize) -> bool {
+        let is_damaged = matches!(hosts[at].directory, Directory::Damaged(_));
+        if is_damaged && hosts.leader_of(0).is_some() {
+            self.start_as_new_member(hosts, at);
+            hosts.on_data_lost(at);
+        }
+        is_damaged
+    }
+
+    /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
+    fn on_join_error(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
+        let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
+        match error {
+            JoinError::OtherListBefore { before } if before.contains(&host.options.address) => {
+                host.options.bootstrap = Bootstrap::Create(before.iter().cloned().collect());
+            }
+            JoinError::OtherListBefore { .. } => self.start_as_new_member(hosts, at),
+            JoinError::ClusterExists { address } => {
+                (host.options.bootstrap, host.options.takes_over) =
+                    (Bootstrap::Join(vec![address.clone()]), host.was_member);
+            }
+            JoinError::Claimed { .. } if !members.is_empty() => {
+                (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
+            }
+            JoinError::EmptiedDuringBootstrap { .. } if was_settled => return false,
+            JoinError::EmptiedDuringBootstrap { .. } => self.bootstrap_again(hosts),
+            // The address belongs to the server that was here before, or the program is too old.
+            JoinError::Refused { reason, .. } if reason.contains("version") => host.options.is_latest = true,
+            JoinError::Refused { .. } => host.options.takes_over = true,
+            _ => correct_addresses(hosts, at),
+        }
+        true
+    }
+
+    /// Does what the error says: "Empty its directory, and start it with `join`."
+    fn start_as_new_member(&mut self, hosts: &mut Hosts, at: usize) {
+        let (delay, members) = (self.reading_time(), hosts.members_except(at));
+        hosts.empty(at, delay);
+        let options = &mut hosts[at].options;
+        (options.bootstrap, options.takes_over) = (Bootstrap::Join(members), true);
+    }
+
+    /// Does what the error says: "Empty the directories of all initial members, and start them again."
+    fn bootstrap_again(&mut self, hosts: &mut Hosts) {
+        self.context.note("all initial members begin again");
+        let initial_members = hosts.initial_members();
+        for at in 0..initial_members.len() {
+            let delay = self.reading_time();
+            hosts.empty(at, delay);
+            let host = &mut hosts[at];
+            (host.options.bootstrap, host.options.takes_over) =
+                (Bootstrap::Create(initial_members.clone()), false);
+            (host.was_member, host.copy) = (false, None);
+        }
+        hosts.emptied_initial_members = 0;
+    }
+}
+
+/// Removes each group that was created on one or two servers, of which one had lost its data. Such a group never has a
+/// leader, and the messages say that it must be removed.
+pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
+    if cluster.hosts.lost_data_at.is_none_or(|at| cluster.now() < at + LOST_GROUP_WAIT) {
+        return;
+    }
+    for group in cluster.context.wanted_groups().into_iter().skip(1) {
+        let settings = &cluster.context.plan.groups[group - 1];
+        let overviews: Vec<_> =
+            cluster.hosts.statuses().filter_map(|status| status.group(group).cloned()).collect();
+        let is_lost = !settings.voters.is_empty()
+            && !settings.is_needed
+            && !overviews.is_empty()
+            && overviews.iter().all(|overview| overview.servers.len() < 3 && overview.leader.is_none());
+        if is_lost {
+            // If it is skipped, the next tick tries again.
+            let _begun = begin_operation(cluster, group, AdminOp::RemoveGroup, Via::Admin, Duration::ZERO);
+        }
+    }
+}
+
+/// Gives a server the current addresses of the others.
+fn correct_addresses(hosts: &mut Hosts, at: usize) {
+    let (members, initial_members) = (hosts.members_except(at), hosts.initial_members());
+    let (was_settled, host) = (hosts.was_settled, &mut hosts[at]);
+    match host.options.bootstrap {
+        Bootstrap::Create(_) if !was_settled => {
+            host.options.bootstrap = Bootstrap::Create(initial_members);
+        }
+        _ if members.is_empty() => {}
+        _ => {
+            host.options.bootstrap = Bootstrap::Join(members);
+            host.options.takes_over |= host.was_member;
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Runs each attempt of an operation on a thread of a server or of an `Admin`, and decides whether to repeat it.
+
+use std::time::Duration;
+
+use quorate::client::OperationError;
+
+use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
+use crate::{
+    counts::Count,
+    plan::{PowerLoss, Via},
+    servers::{
+        api::{self, AdminRequest},
+        hosts::{Directory, Hosts, RESTART_AFTER},
+        shared::group_name,
+    },
+};
+
+/// The pause before an operation is repeated.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// How often an operation is tried that the cluster can do without.
+const ATTEMPTS_MAX: u32 = 3;
+
+impl Operators {
+    pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts) {
+        let mut number = 0;
+        while number < self.jobs.len() {
+            let (now, job) = (self.context.now(), &mut self.jobs[number]);
+            match job.attempt.take_if(|attempt| attempt.task.is_finished()) {
+                Some(attempt) => {
+                    let job = self.jobs.remove(number);
+                    if let Some(job) = self.end_attempt(hosts, job, attempt) {
+                        self.jobs.insert(number, job);
+                    }
+                }
+                None if job.attempt.is_some() => self.interrupt_if_due(hosts, number),
+                None if job.retry_at <= now => self.begin_attempt(hosts, number),
+                None => {}
+            }
+            number += 1;
+        }
+        self.check_expectation(hosts);
+    }
+
+    fn interrupt_if_due(&mut self, hosts: &mut Hosts, number: usize) {
+        let (now, job) = (self.context.now(), &mut self.jobs[number]);
+        let Some(attempt) = job.attempt.as_ref().filter(|attempt| now >= attempt.began + job.interrupt)
+        else {
+            return;
+        };
+        if std::mem::take(&mut job.interrupt).is_zero() {
+            return;
+        }
+        match attempt.host {
+            Some(at) => hosts.crash(at, PowerLoss::None, RESTART_AFTER),
+            None => attempt.process.kill(),
+        }
+        hosts.disturb();
+    }
+
+    fn begin_attempt(&mut self, hosts: &Hosts, number: usize) {
+        let job = &self.jobs[number];
+        let (request, via, began) = (request(hosts, job), job.via, self.context.now());
+        let is_of_group = matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. });
+        let group = if is_of_group { job.group } else { 0 };
+        let backup = if let AdminRequest::Backup(path) = &request {
+            let shared = self.context.lock();
+            let histories = shared
+                .groups
+                .iter()
+                .map(|state| (state.incarnation, state.history.truncated(state.history.latest)));
+            Some((path.clone(), histories.collect()))
+        } else {
+            None
+        };
+        let running: Vec<_> = hosts.wanted().into_iter().filter(|at| hosts[*at].status().is_some()).collect();
+        let Some(at) = self.random.pick(&running).copied() else { return };
+        let (Some(running), Some(cluster)) = (&hosts[at].running, self.context.lock().cluster) else {
+            return;
+        };
+        self.context.note(format!("{request:?} via {via:?}, m{}", at + 1));
+        let attempt = if via == Via::Server {
+            let (process, program) = (running.process.clone(), running.output.lock().program.clone());
+            let task = process.spawn("operator", move || {
+                program.upgrade().ok_or(OperationError::Aborted)?.administer(group, &request)
+            });
+            Attempt { task, process, host: Some(at), began, backup }
+        } else {
+            let addresses = if self.random.per_mille(500) {
+                vec![hosts[at].address()]
+            } else {
+                hosts.contact_addresses()
+            };
+            let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
+            let task = process.spawn("operator", move || {
+                api::administer(&plan, &addresses, cluster, &request).map(|()| false)
+            });
+            Attempt { task, process, host: None, began, backup }
+        };
+        let job = &mut self.jobs[number];
+        (job.attempt, job.attempts) = (Some(attempt), job.attempts + 1);
+        if job.attempts == 2 {
+            self.context.count(Count::OperationsRepeated);
+        }
+    }
+
+    /// Handles the end of an attempt. Returns the job if it must be repeated.
+    fn end_attempt(&mut self, hosts: &mut Hosts, mut job: Job, attempt: Attempt) -> Option<Job> {
+        let Attempt { task, process, host, began, backup } = attempt;
+        let result = task.join().unwrap_or(Err(OperationError::Aborted));
+        if host.is_none() {
+            process.kill();
+        }
+        let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
+        self.context.note(format!("{:?}: {text}", job.goal));
+        let is_refused = matches!(result, Err(OperationError::Refused(_)));
+        self.refusals += u64::from(is_refused);
+        let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= hosts.last_action);
+        let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });
+        if result == Ok(true) && is_undisturbed && must_be_settled {
+            self.context.violate(
+                job.group,
+                EFFECT,
+                format!("{:?} is reported as done while replicas are moving", job.goal),
+            );
+        }
+        if result.is_ok() || (is_refused && was_done_before(hosts, &job)) {
+            if let Some((path, histories)) = backup {
+                self.keep_backup(&process.machine(), &path, began, histories);
+            }
+            self.on_done(hosts, &job);
+            return None;
+        }
+        (job.retry_at, job.interrupt) = (self.context.now() + RETRY_AFTER, Duration::ZERO);
+        match job.goal {
+            Goal::Add(_)
+            | Goal::Replace { .. }
+            | Goal::Promote(_)
+            | Goal::Demote(_)
+            | Goal::Remove(_)
+            | Goal::RemoveGroup(_) => {}
+            // These are possible in every healthy cluster.
+            Goal::Backup | Goal::Inspect | Goal::BalanceLeaders if is_undisturbed => {
+                self.context.violate(
+                    0,
+                    EFFECT,
+                    format!("{:?} fails although nothing else does: {text}", job.goal),
+                );
+            }
+            Goal::Backup if job.attempts < ATTEMPTS_MAX => {}
+            _ if is_refused || job.attempts == ATTEMPTS_MAX => return None,
+            _ => {}
+        }
+        Some(job)
+    }
+}
+
+fn request(hosts: &Hosts, job: &Job) -> AdminRequest {
+    let (address, group) = (|at: &usize| hosts[*at].address(), group_name(job.group));
+    match &job.goal {
+        Goal::Add(at) | Goal::Promote(at) => AdminRequest::Promote(address(at)),
+        Goal::Demote(at) => AdminRequest::Demote(address(at)),
+        Goal::Remove(old) => AdminRequest::Remove(address(old)),
+        Goal::Replace { old, new } => AdminRequest::Replace { old: address(old), new: address(new) },
+        Goal::Transfer(to) => AdminRequest::Transfer { group, to: address(to) },
+        Goal::RemoveGroup(_) => AdminRequest::RemoveGroup(group.unwrap_or_default()),
+        Goal::MoveReplica { old, new } => AdminRequest::MoveReplica {
+            group: group.unwrap_or_default(),
+            old: address(old),
+            new: address(new),
+        },
+        Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
+        Goal::Inspect => AdminRequest::Inspect { servers: hosts.wanted().len() },
+        Goal::Backup => AdminRequest::Backup(format!("/backup-{}", hosts.context.now().as_micros())),
+        Goal::Misdirected(request) => request.clone(),
+    }
+}
+
+/// Returns whether an operation was refused because an earlier attempt has done it.
+fn was_done_before(hosts: &Hosts, job: &Job) -> bool {
+    let statuses: Vec<_> = hosts.statuses().collect();
+    match job.goal {
+        Goal::Remove(old) | Goal::Replace { old, .. } => {
+            let (Directory::Of(node) | Directory::Damaged(node)) = hosts[old].directory else {
+                return false;
+            };
+            let mut others =
+                statuses.iter().filter(|status| status.is_voter() && status.node != node).peekable();
+            others.peek().is_some() && others.all(|status| !status.addresses.contains_key(&node))
+        }
+        Goal::RemoveGroup(_) => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,363 @@
+//! Commands at which the state fails, and an operator who does what the guide says about them. The other faults of the plan
+//! continue meanwhile.
+//!
+//! A corrected program applies such a command. That changes the state, but no reply shows it. So the history stays
+//! linearizable even if the operator overrides a server that has applied the command.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    panic::resume_unwind,
+    time::Duration,
+};
+
+use quorate::{
+    client::{Admin, OperationError},
+    runtime::Failure,
+};
+
+use super::{AdminTask, Operators};
+use crate::{
+    counts::Count,
+    os::{self, Process},
+    plan::{Bug, PowerLoss, Target},
+    random::Random,
+    servers::{
+        Step, TICK,
+        clients::{Clients, OneShot},
+        hosts::{Directory, Host, Hosts},
+        ledger::Command,
+        program::STATUS_INTERVAL,
+        shared::{Context, group_name},
+    },
+};
+
+const FINALITY: &str = "finality of a skip";
+
+/// The message of the panics.
+const MESSAGE: &str = "a planted bug";
+
+/// How long a server that has applied the command stays down. An operator overrides it after the first refusal.
+const DOWNTIME: Duration = Duration::from_secs(15);
+
+/// How long a late operator leaves a failure alone.
+const LATE: Duration = Duration::from_secs(10);
+
+thread_local! {
+    /// The planted commands by their numbers. All simulated threads run on this real thread.
+    static PLANTED: RefCell<BTreeMap<u64, Planted>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// What is known about one planted command.
+#[derive(Default)]
+struct Planted {
+    /// The machines whose programs can apply it.
+    corrected: BTreeSet<IpAddr>,
+    /// The machines on which it was applied.
+    applied: BTreeSet<IpAddr>,
+    /// The machines that an operator has overridden.
+    overridden: BTreeSet<IpAddr>,
+    /// Whether a skip was reported as done.
+    is_skipped: bool,
+    /// Whether replicas have come or gone since it was planted. Those have promised nothing.
+    has_new_members: bool,
+}
+
+/// Fails, unless the program on this machine is corrected. The state has changed before.
+pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
+    let process = Process::current();
+    let (host, is_alive) = (process.machine().host(), process.is_alive());
+    let is_corrected = with(number, |planted| {
+        let is_corrected = planted.corrected.contains(&host);
+        planted.applied.extend(Some(host).filter(|_| is_corrected && is_alive));
+        is_corrected
+    });
+    if !is_corrected {
+        if bug == Bug::Abort {
+            process.kill();
+        }
+        fail();
+    }
+}
+
+/// Panics in a way that the simulator does not report.
+pub(in crate::servers) fn fail() {
+    resume_unwind(Box::new(MESSAGE));
+}
+
+/// Returns whether a planted bug explains this failure.
+pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
+    let is_after_skip = matches!(&failure.cause[..], "promise" | "diverged");
+    failure.message == MESSAGE
+        || (failure.cause == "abort" && number_in(failure).is_some())
+        || (is_after_skip && PLANTED.with_borrow(|planted| !planted.is_empty()))
+}
+
+/// Returns the number of the planted command that a failure shows.
+fn number_in(failure: &Failure) -> Option<u64> {
+    let Command::Poison(number, _) = serde_json::from_str(failure.command.as_ref()?).ok()? else {
+        return None;
+    };
+    Some(number)
+}
+
+fn with<T>(number: u64, change: impl FnOnce(&mut Planted) -> T) -> T {
+    PLANTED.with_borrow_mut(|planted| change(planted.entry(number).or_default()))
+}
+
+/// The operator who handles failures, one at a time.
+pub(in crate::servers) struct FailureOperator {
+    context: Context,
+    random: Random,
+    /// The programs that send the planted commands.
+    senders: Vec<OneShot>,
+    /// The groups in which a bug may still strike, because no later command was applied yet. Each has the program that
+    /// sends one, while that runs.
+    suspects: BTreeMap<usize, Option<OneShot>>,
+    /// The operation in progress, and the number of the command that it skips.
+    task: Option<(AdminTask<()>, Option<u64>)>,
+    /// The earliest time for the next operation. The servers have published the effects of the last one by then.
+    due: Duration,
+    /// The servers that the last refusals have named, such as `n3`.
+    without: Vec<String>,
+    /// For a command, the host that loses its power during the first skip, and how long after its beginning.
+    interruptions: BTreeMap<u64, (usize, Duration)>,
+    /// The time of the next such power failure, the host, the command, and the downtime.
+    crash: Option<(Duration, usize, u64, Duration)>,
+}
+
+impl FailureOperator {
+    /// Begins a simulation, in which nothing is planted yet.
+    pub(in crate::servers) fn new(context: &Context) -> Self {
+        PLANTED.take();
+        let (senders, suspects, without, interruptions) = Default::default();
+        let (context, random) = (context.clone(), Random::new(context.plan.seed, "failures"));
+        Self {
+            context,
+            random,
+            senders,
+            suspects,
+            task: None,
+            due: Duration::ZERO,
+            without,
+            interruptions,
+            crash: None,
+        }
+    }
+
+    /// Has a client send a command with this bug.
+    pub(in crate::servers) fn plant(
+        &mut self,
+        hosts: &mut Hosts,
+        clients: &Clients,
+        group: usize,
+        bug: Bug,
+        corrected: Option<(Target, Duration)>,
+    ) -> Step {
+        let group = if self.context.wanted_groups().contains(&group) { group } else { 0 };
+        // The log's time is lost while timers are suspended, so replies would show whether a timer was skipped.
+        let corrected = corrected.filter(|_| bug != Bug::Timer);
+        let corrected =
+            corrected.map(|(target, after)| Ok((hosts.resolve(group, target)?, after))).transpose()?;
+        let number = self.context.next_number();
+        let at_once = corrected.filter(|(_, after)| after.is_zero()).map(|(at, _)| hosts[at].machine.host());
+        with(number, |planted| planted.corrected.extend(at_once));
+        self.interruptions.extend(corrected.map(|corrected| (number, corrected)));
+        self.send_unchecked(hosts, clients, group, Command::Poison(number, bug));
+        hosts.disturb();
+        Ok(())
+    }
+
+    fn send_unchecked(&mut self, hosts: &Hosts, clients: &Clients, group: usize, command: Command) {
+        let sender =
+            clients.start_one_shot(group, hosts.contact_addresses(), |caller| caller.send_unchecked(command));
+        self.senders.push(sender);
+        self.suspects.insert(group, None).flatten().into_iter().for_each(OneShot::kill);
+    }
+
+    /// Describes a planted bug that is not handled yet, if there is one.
+    pub(in crate::servers) fn unhandled(&self, hosts: &Hosts) -> Option<String> {
+        let suspect = self.suspects.keys().next();
+        self.known(hosts).or_else(|| Some(format!("group {} has applied nothing since its bug", suspect?)))
+    }
+
+    fn known(&self, hosts: &Hosts) -> Option<String> {
+        let FailureOperator { senders, task, due, crash, .. } = &self;
+        let reported = hosts.statuses().find_map(|status| {
+            let failure = status.failures.values().next().map(ToString::to_string);
+            let suspended = || status.suspended.first().map(|group| format!("group {group} is suspended"));
+            Some(format!("{} says: {}", status.node, failure.or_else(suspended)?))
+        });
+        let is_busy = !senders.is_empty() || task.is_some() || crash.is_some() || self.context.now() < *due;
+        reported.or_else(|| is_busy.then(|| "an operator still handles a failure".to_owned()))
+    }
+
+    pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
+        let now = self.context.now();
+        for sender in self.senders.extract_if(.., |sender| sender.is_finished()).collect::<Vec<_>>() {
+            sender.kill();
+            // Sometimes the operator is late, and other groups write beside the failed one for a long time.
+            let is_late = self.context.wanted_groups().len() > 1 && self.random.per_mille(300);
+            self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
+        }
+        if let Some((_, at, number, downtime)) = self.crash.take_if(|(due, ..)| *due <= now) {
+            self.context
+                .note(format!("m{} loses its power, and gets a program that can apply {number}", at + 1));
+            with(number, |planted| planted.corrected.insert(hosts[at].machine.host()));
+            hosts.crash(at, PowerLoss::Whole, downtime);
+            hosts.disturb();
+        }
+        if let Some(((process, task), number)) = self.task.take_if(|((_, task), _)| task.is_finished()) {
+            let end = task.join().unwrap_or(Err(OperationError::Aborted));
+            process.kill();
+            self.on_operation_ended(hosts, number, &end);
+            self.due = now + 2 * STATUS_INTERVAL;
+        }
+        if self.task.is_none() && now >= self.due {
+            self.begin_handling(hosts, operators, clients);
+        }
+        self.check_suspects(hosts, clients);
+        check_promises(hosts);
+    }
+
+    /// A planted command may wait in a log, and a timer fails only when time passes. So sends a command after them.
+    fn check_suspects(&mut self, hosts: &Hosts, clients: &Clients) {
+        if self.suspects.is_empty() || self.known(hosts).is_some() {
+            return;
+        }
+        let wanted = self.context.wanted_groups();
+        for (group, sender) in std::mem::take(&mut self.suspects) {
+            let sender = match sender {
+                Some(sender) if !wanted.contains(&group) => {
+                    sender.kill();
+                    continue;
+                }
+                Some(sender) if !sender.is_finished() => Some(sender),
+                Some(sender) => {
+                    self.due = self.context.now() + 2 * STATUS_INTERVAL;
+                    if sender.has_succeeded() {
+                        continue;
+                    }
+                    None
+                }
+                None => Some(clients.start_one_shot(group, hosts.contact_addresses(), |caller| {
+                    caller.send_unchecked(Command::Get)
+                })),
+            };
+            self.suspects.insert(group, sender);
+        }
+    }
+
+    /// Skips a failure that a server reports. If a timer was skipped, removes the cause and resumes the group.
+    fn begin_handling(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
+        let mut failures: Vec<_> = hosts.statuses().flat_map(|status| status.failures.clone()).collect();
+        failures.retain(|(_, failure)| matches!(&failure.cause[..], "panic" | "abort"));
+        let suspended = hosts.statuses().find_map(|status| status.suspended.first().copied());
+        if let Some((group, failure)) = self.random.pick(&failures).cloned() {
+            self.begin_skip(hosts, operators, group, &failure);
+        } else if let Some(group) = suspended {
+            // If this command comes too late, the timer fails again, and is skipped again.
+            self.send_unchecked(hosts, clients, group, Command::Defuse);
+            self.context.note(format!("resume group {group}"));
+            let resume = move |admin: Admin| {
+                os::sleep(STATUS_INTERVAL);
+                admin.resume(group_name(group).as_deref()).wait(Duration::MAX)
+            };
+            self.task = Some((operators.start_admin(hosts, resume), None));
+            self.context.count(Count::GroupsResumed);
+        } else {
+            return;
+        }
+        hosts.disturb();
+    }
+
+    fn begin_skip(&mut self, hosts: &Hosts, operators: &Operators, group: usize, failure: &Failure) {
+        let (index, number, without) = (failure.index, number_in(failure), self.without.clone());
+        self.context.note(format!("skip index {index} of group {group} without {without:?}"));
+        if let Some(number) = number {
+            let is_named = |host: &&Host| matches!(host.directory, Directory::Of(node) if without.contains(&node.to_string()));
+            let overridden = hosts.iter().filter(is_named).map(|host| host.machine.host());
+            with(number, |planted| planted.overridden.extend(overridden));
+            if let Some((at, after)) = self.interruptions.remove(&number) {
+                let downtime = if after.is_zero() { DOWNTIME } else { after };
+                self.crash = Some((self.context.now() + after, at, number, downtime));
+            }
+        }
+        let task = operators.start_admin(hosts, move |admin| {
+            // A server that has applied the command is down by then.
+            os::sleep(TICK);
+            let without: Vec<_> = without.iter().map(String::as_str).collect();
+            admin.skip(group_name(group).as_deref(), index, &without).wait(Duration::MAX)
+        });
+        self.task = Some((task, number));
+    }
+
+    fn on_operation_ended(
+        &mut self,
+        hosts: &mut Hosts,
+        number: Option<u64>,
+        end: &Result<(), OperationError>,
+    ) {
+        self.context.note(format!("the handling of a failure has ended: {end:?}"));
+        let refusal = if let Err(OperationError::Refused(text)) = end { text.as_str() } else { "" };
+        if let Some(server) = refusal.split("`--without ").nth(1).and_then(|rest| rest.split('`').next()) {
+            return self.without.push(server.to_owned());
+        }
+        let has_overridden = !std::mem::take(&mut self.without).is_empty();
+        let Some(number) = number.filter(|_| end.is_ok() || refusal.contains("has applied")) else { return };
+        // The bug is fixed in any case. After a skip, that must make no difference to any server that starts later.
+        with(number, |planted| {
+            planted.is_skipped |= end.is_ok();
+            planted.corrected.extend(hosts.iter().map(|host| host.machine.host()));
+        });
+        if end.is_ok() {
+            self.context.count(if has_overridden { Count::SkipsWithOverride } else { Count::Skips });
+            return;
+        }
+        self.context.count(Count::SkipsRefused);
+        for at in 0..hosts.len() {
+            let mut failures = hosts[at].status().into_iter().flat_map(|status| status.failures.clone());
+            if failures.any(|(_, failure)| number_in(&failure) == Some(number)) {
+                hosts.stop(at, STATUS_INTERVAL);
+            }
+        }
+        hosts.disturb();
+    }
+}
+
+/// Checks that a skipped command was never applied by a server that had to promise.
+fn check_promises(hosts: &Hosts) {
+    let broken = PLANTED.with_borrow_mut(|planted| {
+        planted.iter_mut().find_map(|(number, planted)| {
+            planted.has_new_members |= hosts.is_reconfiguring;
+            let host = planted.applied.difference(&planted.overridden).next();
+            Some((*number, *host.filter(|_| planted.is_skipped && !planted.has_new_members)?))
+        })
+    });
+    if let Some((number, host)) = broken {
+        hosts.context.violate(
+            0,
+            FINALITY,
+            format!("command {number} was skipped, and {host} has applied it"),
+        );
+    }
+}
+
+/// Checks that no replica contains a command that was skipped. They must have converged.
+pub(in crate::servers) fn check_skips(hosts: &Hosts) -> Step {
+    for (at, running) in hosts.iter().enumerate().filter_map(|(at, host)| Some((at, host.running.as_ref()?)))
+    {
+        let output = running.output.lock();
+        let samples = output.samples.values().filter_map(|samples| samples.front());
+        let mut applied = samples.flat_map(|sample| &sample.contents.poisons);
+        if let Some(number) = applied.find(|number| with(**number, |planted| planted.is_skipped)) {
+            return Err(hosts.context.violate(
+                0,
+                FINALITY,
+                format!("m{} contains the skipped command {number}", at + 1),
+            ));
+        }
+    }
+    Ok(())
+}

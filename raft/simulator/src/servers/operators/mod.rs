@@ -1,0 +1,331 @@
+//! Operators who change the cluster. They repeat an operation that has failed, through any server or an `Admin`.
+
+pub(super) mod advice;
+mod attempts;
+mod effects;
+pub(super) mod failures;
+mod roles;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate::{
+    GroupId,
+    client::{Admin, OperationError},
+    server::GroupOverview,
+};
+
+use self::roles::{prepare_demotion, prepare_promotion};
+use super::{
+    Abort, Step,
+    api::AdminRequest,
+    cluster::ServerCluster,
+    history::History,
+    hosts::{Hosts, ip},
+    require,
+    scenarios::disaster::Backup,
+    shared::Context,
+};
+use crate::{
+    counts::Count,
+    os::{Machine, Process, Task},
+    plan::{AdminOp, Target, Via},
+    random::Random,
+};
+
+/// An operator's program, while it runs.
+pub(super) type AdminTask<T> = (Process, Task<Result<T, OperationError>>);
+
+/// The operators, with their operations in progress.
+pub(super) struct Operators {
+    context: Context,
+    random: Random,
+    /// The machine on which each `Admin` runs. It never fails.
+    pub(super) machine: Machine,
+    jobs: Vec<Job>,
+    /// An operation that was done while nothing else happened, and the time by which its effect must be visible.
+    pub(super) expectation: Option<(Goal, usize, Duration)>,
+    pub(super) backups: Vec<Backup>,
+    /// How many attempts the library has refused.
+    pub(super) refusals: u64,
+    /// The hosts whose servers were promoted or demoted.
+    changed_roles: BTreeSet<usize>,
+    /// The rebuilds that run beside the other actions.
+    pub(super) rebuilds: Vec<AdminTask<()>>,
+}
+
+/// What an operation should achieve. Hosts are given by their indexes.
+#[derive(Clone, Debug)]
+pub(super) enum Goal {
+    /// The join of a voter has ended. The operator waits for that with `promote`.
+    Add(usize),
+    Promote(usize),
+    Demote(usize),
+    Remove(usize),
+    Replace {
+        old: usize,
+        new: usize,
+    },
+    Transfer(usize),
+    RemoveGroup(GroupId),
+    MoveReplica {
+        old: usize,
+        new: usize,
+    },
+    BalanceLeaders,
+    Inspect,
+    Backup,
+    /// Nothing: the request must fail.
+    Misdirected(AdminRequest),
+}
+
+/// An operation, with all its attempts.
+struct Job {
+    goal: Goal,
+    group: usize,
+    via: Via,
+    /// The time after which the process of the first attempt is killed, or zero.
+    interrupt: Duration,
+    attempts: u32,
+    attempt: Option<Attempt>,
+    retry_at: Duration,
+    /// When the operation began, if the cluster was settled and without faults then.
+    undisturbed_since: Option<Duration>,
+}
+
+struct Attempt {
+    /// Returns whether replicas are known to be moving when the operation is done.
+    task: Task<Result<bool, OperationError>>,
+    process: Process,
+    /// The host of the server that runs it, unless an `Admin` does.
+    host: Option<usize>,
+    began: Duration,
+    /// For a backup: its file, and the incarnation and the history of each group when it began.
+    backup: Option<(String, Vec<(u64, History)>)>,
+}
+
+impl Operators {
+    pub(super) fn new(context: &Context) -> Self {
+        let machine = context.os.add_machine("admin", ip(1, 1));
+        Self {
+            context: context.clone(),
+            random: Random::new(context.plan.seed, "operators"),
+            rebuilds: Vec::new(),
+            machine,
+            jobs: Vec::new(),
+            expectation: None,
+            backups: Vec::new(),
+            refusals: 0,
+            changed_roles: BTreeSet::new(),
+        }
+    }
+
+    /// Describes an operation that is in progress, if there is one.
+    pub(super) fn unfinished(&self) -> Option<String> {
+        let job = self.jobs.first()?;
+        Some(format!("{:?} in group {} has not finished in {} attempts", job.goal, job.group, job.attempts))
+    }
+
+    pub(in crate::servers) fn is_removing(&self, at: usize) -> bool {
+        self.jobs
+            .iter()
+            .any(|job| matches!(job.goal, Goal::Remove(old) | Goal::Replace { old, .. } if old == at))
+    }
+
+    pub(super) fn is_adding(&self, at: usize) -> bool {
+        self.jobs
+            .iter()
+            .any(|job| matches!(job.goal, Goal::Add(new) | Goal::Replace { new, .. } if new == at))
+    }
+
+    /// Returns whether the server on this host is about to replace another one.
+    pub(super) fn is_replacement(&self, at: usize) -> bool {
+        self.jobs.iter().any(|job| matches!(job.goal, Goal::Replace { new, .. } if new == at))
+    }
+
+    fn is_changing_role(&self, at: usize) -> bool {
+        self.jobs.iter().any(|job| matches!(job.goal, Goal::Promote(host) | Goal::Demote(host) if host == at))
+    }
+
+    pub(super) fn is_removing_group(&self, group: usize) -> bool {
+        self.jobs.iter().any(|job| job.group == group && matches!(job.goal, Goal::RemoveGroup(_)))
+    }
+
+    /// Gives up all operations for which `is_over` returns true.
+    pub(super) fn abandon(&mut self, is_over: impl Fn(&Goal) -> bool) {
+        for job in self.jobs.extract_if(.., |job| is_over(&job.goal)) {
+            job.attempt
+                .filter(|attempt| attempt.host.is_none())
+                .iter()
+                .for_each(|attempt| attempt.process.kill());
+        }
+    }
+
+    pub(super) fn begin_job(
+        &mut self,
+        hosts: &mut Hosts,
+        group: usize,
+        goal: Goal,
+        via: Via,
+        interrupt: Duration,
+        is_undisturbed: bool,
+    ) {
+        self.context.note(format!("an operator begins {goal:?}"));
+        let (retry_at, undisturbed_since) = (self.context.now(), is_undisturbed.then(|| self.context.now()));
+        self.jobs.push(Job {
+            goal,
+            group,
+            via,
+            interrupt,
+            attempts: 0,
+            attempt: None,
+            retry_at,
+            undisturbed_since,
+        });
+        hosts.is_reconfiguring = true;
+    }
+
+    fn prepare_move(
+        &mut self,
+        hosts: &mut Hosts,
+        group: usize,
+        target: Target,
+        overview: Option<GroupOverview>,
+    ) -> Step<Goal> {
+        let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
+        // The overview may not show the operator's own latest moves yet.
+        for job in self.jobs.iter().filter(|job| job.group == group) {
+            if let Goal::MoveReplica { old, new } = job.goal
+                && let Some(server) = servers.iter_mut().find(|server| **server == hosts[old].address())
+            {
+                *server = hosts[new].address();
+            }
+        }
+        let (with, without): (Vec<_>, Vec<_>) =
+            hosts.wanted().into_iter().partition(|at| servers.contains(&hosts[*at].address()));
+        let old = hosts.resolve(group, target)?;
+        let old = if with.contains(&old) { old } else { with.first().copied().unwrap_or(old) };
+        // If all servers have a replica, the operator names one of them by mistake.
+        Ok(Goal::MoveReplica { old, new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old) })
+    }
+
+    /// Returns a server that the operators may ask to remove. The library must refuse if the others need it now.
+    fn removable(&self, hosts: &mut Hosts, group: usize, target: Target) -> Step<usize> {
+        let at = hosts.resolve(group, target)?;
+        self.check_dispensable(hosts, at).map(|()| at)
+    }
+
+    /// Switches off a server that was removed.
+    pub(super) fn retire(&mut self, hosts: &mut Hosts, at: usize) {
+        self.context.count(Count::ServersRemoved);
+        hosts.empty(at, Duration::ZERO);
+        hosts[at].is_wanted = false;
+        if self.random.per_mille(500) {
+            hosts[at].machine.power_on();
+        }
+        self.abandon(|goal| matches!(goal, Goal::Remove(old) | Goal::Replace { old, .. } if *old == at));
+    }
+
+    pub(super) fn start_admin<T: Send + 'static>(
+        &self,
+        hosts: &Hosts,
+        run: impl FnOnce(Admin) -> Result<T, OperationError> + Send + 'static,
+    ) -> AdminTask<T> {
+        let (addresses, cluster) = (hosts.contact_addresses(), self.context.lock().cluster);
+        let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
+        let task = process.spawn("operator", move || {
+            run(crate::servers::api::admin(&plan, &addresses, cluster.ok_or(OperationError::Aborted)?))
+        });
+        (process, task)
+    }
+}
+
+/// Begins an operation of the plan.
+pub(super) fn begin_operation(
+    cluster: &mut ServerCluster,
+    group: usize,
+    op: AdminOp,
+    via: Via,
+    interrupt: Duration,
+) -> Step {
+    if !cluster.hosts.was_settled
+        && !matches!(op, AdminOp::Join | AdminOp::JoinLearner | AdminOp::CreateGroup)
+    {
+        cluster.await_settled()?;
+    }
+    // The effect of this operation can only be checked if nothing else happens until it is visible.
+    let is_checked = op == AdminOp::BalanceLeaders
+        && interrupt.is_zero()
+        && cluster.hosts.iter().all(|host| host.start_at.is_some());
+    if is_checked {
+        cluster.heal()?;
+    }
+    let is_undisturbed = cluster.context.lock().settled_since.is_some() && cluster.hosts.is_without_faults();
+    let goal = prepare(cluster, group, op)?;
+    cluster.hosts.disturb();
+    if let Some(goal) = goal {
+        cluster.operators.begin_job(&mut cluster.hosts, group, goal, via, interrupt, is_undisturbed);
+    }
+    if is_checked {
+        cluster.expect(|cluster| cluster.operators.unfinished())?;
+        cluster.run_until(Duration::from_secs(2), |cluster| cluster.operators.expectation.is_none())?;
+    }
+    Ok(())
+}
+
+/// Does what an operator does before the operation itself. Returns `None` if that is all.
+fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Option<Goal>> {
+    let overview = cluster.hosts.statuses().find_map(|status| status.group(group).cloned());
+    let is_wanted = cluster.context.lock().groups[group].is_wanted;
+    Ok(Some(match op {
+        AdminOp::Join | AdminOp::JoinLearner => {
+            return cluster.hosts.set_up_as(op == AdminOp::JoinLearner).map(|_| None);
+        }
+        AdminOp::Add => {
+            let at = cluster.hosts.set_up_as(false)?;
+            cluster.operators.changed_roles.insert(at);
+            Goal::Add(at)
+        }
+        AdminOp::Promote(target) => prepare_promotion(cluster, group, target)?,
+        AdminOp::Demote(target) => prepare_demotion(cluster, group, target)?,
+        AdminOp::Remove(target) => {
+            Goal::Remove(cluster.operators.removable(&mut cluster.hosts, group, target)?)
+        }
+        AdminOp::Replace(target) => {
+            cluster.operators.prepare_replacement(&mut cluster.hosts, group, target)?
+        }
+        AdminOp::Transfer(target) => Goal::Transfer(cluster.hosts.resolve(group, target)?),
+        AdminOp::CreateGroup => {
+            cluster
+                .run_until(Duration::from_secs(5), |cluster| !cluster.operators.is_removing_group(group))?;
+            require(!cluster.context.lock().groups[group].is_wanted, "the group exists")?;
+            require(!cluster.operators.is_removing_group(group), "the group is being removed")?;
+            cluster.context.want_group(group);
+            return Ok(None);
+        }
+        AdminOp::RemoveGroup => {
+            let id = overview.filter(|_| is_wanted).ok_or(Abort::Skipped("there is no such group"))?.id;
+            let state = &mut cluster.context.lock().groups[group];
+            require(!state.removed.contains(&id), "the group was not created again yet")?;
+            (state.is_wanted, state.incarnation) = (false, state.incarnation + 1);
+            Goal::RemoveGroup(id)
+        }
+        AdminOp::MoveReplica(target) => {
+            cluster.operators.prepare_move(&mut cluster.hosts, group, target, overview)?
+        }
+        AdminOp::BalanceLeaders => Goal::BalanceLeaders,
+        AdminOp::Inspect => Goal::Inspect,
+        AdminOp::Backup => Goal::Backup,
+        AdminOp::Misdirected(choice) => {
+            let (wrong, old) = (
+                cluster.hosts.network.foreign_address(&cluster.context),
+                cluster.hosts.contact_addresses().remove(0),
+            );
+            Goal::Misdirected(match choice % 4 {
+                0 => AdminRequest::Promote(wrong),
+                1 => AdminRequest::Remove(wrong),
+                2 => AdminRequest::Replace { old, new: wrong },
+                _ => AdminRequest::Transfer { group: None, to: wrong },
+            })
+        }
+    }))
+}

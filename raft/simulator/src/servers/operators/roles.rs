@@ -1,0 +1,60 @@
+//! Operators who change the roles of servers. The option of a host changes as soon as the operation begins.
+
+use super::{Goal, Operators};
+use crate::{
+    plan::Target,
+    servers::{Abort, Step, cluster::ServerCluster, hosts::Hosts, require},
+};
+
+impl Operators {
+    pub(in crate::servers) fn prepare_replacement(
+        &self,
+        hosts: &mut Hosts,
+        group: usize,
+        target: Target,
+    ) -> Step<Goal> {
+        let old = self.removable(hosts, group, target)?;
+        Ok(Goal::Replace { old, new: hosts.set_up_as(hosts[old].options.is_learner)? })
+    }
+
+    /// Checks that no other operation concerns a server, and that another one will remain a voter.
+    pub(super) fn check_dispensable(&self, hosts: &Hosts, at: usize) -> Step {
+        let stays = |other: usize| {
+            hosts[other].is_established && !self.is_removing(other) && !self.is_changing_role(other)
+        };
+        require(hosts.lost_data_at.is_none(), "a server that has lost its data is not replaced yet")?;
+        require(
+            hosts[at].is_wanted && stays(at) && !self.is_adding(at),
+            "it is joining, leaving or changing its role",
+        )?;
+        require(hosts.voters().into_iter().any(|other| other != at && stays(other)), "it is the last voter")
+    }
+}
+
+pub(super) fn prepare_promotion(cluster: &mut ServerCluster, group: usize, target: Target) -> Step<Goal> {
+    let (aimed, learners) = (cluster.hosts.resolve(group, target)?, cluster.hosts.learners());
+    let at = learners
+        .into_iter()
+        .min_by_key(|at| *at != aimed)
+        .ok_or(Abort::Skipped("there is no read replica"))?;
+    change_role(cluster, at, false).map(|()| Goal::Promote(at))
+}
+
+pub(super) fn prepare_demotion(cluster: &mut ServerCluster, group: usize, target: Target) -> Step<Goal> {
+    let at = cluster.hosts.resolve(group, target)?;
+    require(!cluster.hosts[at].options.is_learner, "it is a read replica")?;
+    change_role(cluster, at, true).map(|()| Goal::Demote(at))
+}
+
+fn change_role(cluster: &mut ServerCluster, at: usize, is_learner: bool) -> Step {
+    // An attempt whose operator has given up may still wait on a server that is cut off. It must end before the
+    // opposite operation begins, because it would rightly undo that one.
+    if cluster.operators.changed_roles.contains(&at) {
+        cluster.heal()?;
+        cluster.hosts.network.is_unreliable = true;
+    }
+    cluster.operators.check_dispensable(&cluster.hosts, at)?;
+    cluster.operators.changed_roles.insert(at);
+    cluster.hosts[at].options.is_learner = is_learner;
+    Ok(())
+}

@@ -1,0 +1,187 @@
+//! Servers that start again at other addresses, as the guide says under "Change addresses".
+
+use std::time::Duration;
+
+use super::directories::after_power_failure;
+use crate::{
+    counts::Count,
+    plan::PowerLoss,
+    servers::{
+        Abort, Step,
+        api::{Bootstrap, ServerOptions},
+        cluster::ServerCluster,
+        hosts::{Directory, Hosts, RESTART_AFTER},
+        require,
+        shared::ProbeKind,
+        workload,
+    },
+};
+
+/// The time after which all servers of a settled cluster have stored each other's addresses.
+const STORED_AFTER: Duration = Duration::from_secs(2);
+
+/// How long a server of another cluster keeps an old address.
+const REUSED_FOR: Duration = Duration::from_secs(20);
+
+/// How long a latecomer stays away after the others have recovered. They have stopped searching often by then.
+const LATE: Duration = Duration::from_secs(12);
+
+/// Gives one server another address. It needs no list if it knows where the others are.
+pub(super) fn move_server(
+    cluster: &mut ServerCluster,
+    at: usize,
+    is_reused: bool,
+    downtime: Duration,
+) -> Step {
+    check_can_move(cluster)?;
+    require(movable(&cluster.hosts).contains(&at), "it has not joined, was removed, or is damaged")?;
+    let settled_since = cluster.context.lock().settled_since;
+    give_new_address(&mut cluster.hosts, at, is_reused, downtime);
+    if settled_since.is_none_or(|since| since + STORED_AFTER > cluster.now()) {
+        inform(&mut cluster.hosts, at);
+    }
+    Ok(())
+}
+
+/// Changes the addresses of several servers, and checks that the cluster recovers.
+pub(super) fn renumber(
+    cluster: &mut ServerCluster,
+    rotates: bool,
+    informs_all: bool,
+    has_latecomer: bool,
+    again: Duration,
+) -> Step {
+    check_can_move(cluster)?;
+    let mut moved = change_addresses(cluster, rotates, informs_all)?;
+    if !again.is_zero() {
+        cluster.run_for(again)?;
+        moved = change_addresses(cluster, rotates, informs_all)?;
+    }
+    // The first of them has the list.
+    let late = moved.get(1).copied().filter(|_| has_latecomer && can_spare_one(cluster));
+    let late = late.filter(|at| !cluster.repairs.needs(&cluster.hosts, *at));
+    if let Some(late) = late {
+        cluster.hosts.end_network_faults();
+        cluster.hosts.keep_down(late, PowerLoss::None);
+        cluster.probe(ProbeKind::Call, vec![0])?;
+        cluster.while_idle(|cluster| cluster.run_for(LATE))?;
+    }
+    // Operators name servers by their addresses, so no other operation begins until these are known.
+    cluster.heal()?;
+    cluster.probe(ProbeKind::Call, cluster.context.wanted_groups())?;
+    Ok(())
+}
+
+fn check_can_move(cluster: &mut ServerCluster) -> Step {
+    if !cluster.hosts.was_settled || cluster.hosts.lost_data_at.is_some() {
+        cluster.await_settled()?;
+    }
+    Ok(())
+}
+
+/// Returns the hosts whose servers have a place in the cluster, even if they are still joining. One with a damaged
+/// directory may have to take over, which is only possible at its old address.
+fn movable(hosts: &Hosts) -> Vec<usize> {
+    let mut wanted = hosts.wanted();
+    wanted.retain(|at| !matches!(hosts[*at].directory, Directory::New | Directory::Damaged(_)));
+    wanted
+}
+
+/// Returns whether no server is about to join, and so might join another cluster at an old address.
+fn have_all_data(hosts: &Hosts) -> bool {
+    hosts.wanted().into_iter().all(|at| matches!(hosts[at].directory, Directory::Of(_)))
+}
+
+/// Returns whether the main group certainly has a majority without any one server.
+fn can_spare_one(cluster: &ServerCluster) -> bool {
+    let are_established = cluster.hosts.wanted().into_iter().all(|at| cluster.hosts[at].is_established);
+    are_established
+        && have_all_data(&cluster.hosts)
+        && cluster.operators.unfinished().is_none()
+        && cluster.hosts.voters().len() >= 3
+}
+
+/// Restarts some servers at other addresses, and returns their hosts. The first one is given the new list in any case.
+fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: bool) -> Step<Vec<usize>> {
+    let mut hosts = movable(&cluster.hosts);
+    require(!hosts.is_empty(), "no server can move")?;
+    let first = cluster.random.index(hosts.len());
+    hosts.rotate_left(first);
+    let is_reliable = |at: &usize| {
+        let host = &cluster.hosts[*at];
+        host.is_established
+            && matches!(host.directory, Directory::Of(_))
+            && !cluster.operators.is_removing(*at)
+    };
+    let informed = hosts.iter().position(is_reliable).ok_or(Abort::Skipped("no server is sure to stay"))?;
+    hosts.swap(0, informed);
+    if cluster.random.per_mille(400) {
+        hosts.truncate(2 + cluster.random.index(hosts.len()));
+    }
+    // An operation would apply to the server that has got the address. A user's database is not on the simulated disk.
+    let can_rotate =
+        have_all_data(&cluster.hosts) && cluster.operators.unfinished().is_none() && !workload::exists();
+    if rotates && can_rotate && hosts.len() > 1 {
+        rotate(cluster, &hosts);
+    } else {
+        for at in &hosts {
+            let (is_reused, downtime) = (cluster.random.per_mille(300), downtime(cluster));
+            give_new_address(&mut cluster.hosts, *at, is_reused, downtime);
+        }
+    }
+    hosts
+        .iter()
+        .take(if informs_all { hosts.len() } else { 1 })
+        .for_each(|at| inform(&mut cluster.hosts, *at));
+    cluster.hosts.disturb();
+    cluster.hosts.publish_addresses();
+    Ok(hosts)
+}
+
+fn downtime(cluster: &mut ServerCluster) -> Duration {
+    cluster.random.duration(Duration::ZERO, 2 * RESTART_AFTER)
+}
+
+fn give_new_address(hosts: &mut Hosts, at: usize, is_reused: bool, downtime: Duration) {
+    hosts.crash(at, PowerLoss::None, downtime);
+    if is_reused && have_all_data(hosts) && !hosts.is_address_taken(at) {
+        hosts.start_foreign_server(at, REUSED_FOR);
+        hosts.context.count(Count::ForeignServers);
+    }
+    let host = &mut hosts[at];
+    host.port += 1;
+    host.options.address = format!("{}:{}", host.machine.host(), host.port);
+    // An old copy of any directory may know none of the current addresses.
+    hosts.iter_mut().for_each(|host| host.copy = None);
+}
+
+/// Gives each of these machines the disk and the program of the next one. The addresses stay with the machines.
+fn rotate(cluster: &mut ServerCluster, hosts: &[usize]) {
+    cluster.hosts.end_network_faults();
+    let mut servers = Vec::new();
+    for at in hosts {
+        cluster.hosts.crash(*at, PowerLoss::Whole, Duration::ZERO);
+        let host = &cluster.hosts[*at];
+        let disk = after_power_failure(&host.machine.disk(), cluster.random.number());
+        servers.push((disk, host.directory, host.is_established, host.options.clone()));
+    }
+    servers.rotate_left(1);
+    for (at, (disk, directory, is_established, options)) in hosts.iter().zip(servers) {
+        let downtime = downtime(cluster);
+        cluster.hosts.replace_disk(*at, disk, directory, downtime);
+        let host = &mut cluster.hosts[*at];
+        (host.is_established, host.options) =
+            (is_established, ServerOptions { address: host.address(), ..options });
+    }
+    cluster.hosts.iter_mut().for_each(|host| host.copy = None);
+    cluster.context.count(Count::AddressesRotated);
+}
+
+/// Gives a server that is down the addresses of all others.
+fn inform(hosts: &mut Hosts, at: usize) {
+    let others = hosts.wanted().into_iter().filter(|other| *other != at);
+    let others: Vec<_> = others.map(|other| hosts[other].address()).collect();
+    if !others.is_empty() {
+        hosts[at].options.bootstrap = Bootstrap::Join(others);
+    }
+}

@@ -1,0 +1,267 @@
+//! Scenarios in which no server that runs has an intact copy of a committed entry.
+
+use std::time::Duration;
+
+use quorate::{EntryId, GroupId};
+
+use super::places::Defect;
+use crate::{
+    counts::Count,
+    plan::{PowerLoss, Target},
+    random::Random,
+    servers::{
+        Abort, Step,
+        checks::{
+            copies::{Item, find, promises, read_log},
+            repairs::{REPAIR, await_repairs, require_no_damage},
+        },
+        clients::Caller,
+        cluster::ServerCluster,
+        hosts::RESTART_AFTER,
+        require, workload,
+    },
+};
+
+/// The time in which an idle log confirms its last write, with a margin for slow syncs.
+const CONFIRMATION: Duration = Duration::from_millis(750);
+
+/// How long a group must wait. That is enough for several elections.
+const WAIT: Duration = Duration::from_secs(6);
+
+/// Damages a committed entry on all servers.
+pub(super) fn damage_all_copies(
+    cluster: &mut ServerCluster,
+    group: usize,
+    choice: u64,
+    are_running: bool,
+) -> Step {
+    let (id, mut random) = (prepare_scenario(cluster, group)?, Random::new(choice, "defects"));
+    let entry = commit_entry(cluster, group, id, &cluster.hosts.wanted())?;
+    cluster.run_for(CONFIRMATION)?;
+    let defects = defects_in(cluster, id, entry, &cluster.hosts.wanted(), &mut random)?;
+    if are_running {
+        for (at, defect) in &defects {
+            cluster.repairs.apply_defect(&mut cluster.hosts, *at, defect);
+        }
+        await_replacement(cluster, id, entry)?;
+        return cluster.heal();
+    }
+    cluster.hosts.wanted().into_iter().for_each(|at| cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER));
+    expect_wait(cluster, group, entry, &defects)?;
+    // One copy can be read again.
+    let (at, _) = defects[random.index(defects.len())];
+    cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER);
+    cluster.hosts[at].machine.disk().undo_damage();
+    finish_scenario(cluster)
+}
+
+/// Lets a bare majority commit an entry, and damages it on all of these servers except for one, which starts last.
+pub(super) fn damage_last_write(
+    cluster: &mut ServerCluster,
+    group: usize,
+    target: Target,
+    choice: u64,
+    idle: Duration,
+) -> Step {
+    let (id, mut random) = (prepare_scenario(cluster, group)?, Random::new(choice, "defects"));
+    let (first, mut voters) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    voters.retain(|at| !cluster.hosts[*at].options.is_learner);
+    voters.sort_by_key(|at| *at != first);
+    require(voters.len() >= 3, "the group has too few servers")?;
+    let (majority, minority) = voters.split_at(voters.len() / 2 + 1);
+    let absent = [minority, &cluster.hosts.learners()].concat();
+    require(cluster.hosts.groups_with_majority(&absent).contains(&0), "the main group needs these servers")?;
+    absent.iter().for_each(|at| cluster.hosts.keep_down(*at, PowerLoss::None));
+    let defects = commit_entry(cluster, group, id, majority).and_then(|entry| {
+        cluster.run_for(idle)?;
+        Ok((entry, defects_in(cluster, id, entry, &majority[1..], &mut random)?))
+    });
+    if let Ok((entry, defects)) = &defects {
+        cluster
+            .hosts
+            .wanted()
+            .into_iter()
+            .for_each(|at| cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER));
+        cluster.hosts.keep_down(majority[0], PowerLoss::None);
+        expect_wait(cluster, group, *entry, defects)?;
+    }
+    if !matches!(defects, Err(Abort::Violated)) {
+        finish_scenario(cluster)?;
+    }
+    defects.map(drop)
+}
+
+/// Damages both copies of some records on a running server. It must notice that, and be able to start again afterwards.
+pub(super) fn damage_both_zones(
+    cluster: &mut ServerCluster,
+    group: usize,
+    target: Target,
+    choice: u64,
+) -> Step {
+    prepare_scenario(cluster, group)?;
+    require_no_damage(cluster)?;
+    let at = cluster.hosts.resolve(group, target)?;
+    let disk = cluster.hosts[at].machine.disk();
+    let log = read_log(&disk).map_err(|_| Abort::Skipped("it has no log"))?;
+    let mut copies = cluster.repairs.copies(&cluster.hosts);
+    let groups = copies.logs.get_mut(&at).into_iter().flat_map(|log| log.groups.values_mut());
+    groups.flat_map(|group| &mut group.entries).for_each(|entry| entry.place = None);
+    require(copies.lost().is_empty(), "it has the only copy of an entry")?;
+    cluster.repairs.apply_defect(
+        &mut cluster.hosts,
+        at,
+        &Defect::in_both_zones(&log, &mut Random::new(choice, "defects")),
+    );
+    for _ in 0..30 {
+        cluster.run_for(Duration::from_secs(1))?;
+        if read_log(&disk).is_ok() {
+            cluster.context.count(Count::LogsEvacuated);
+            await_repairs(cluster)?;
+            cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
+            return finish_scenario(cluster);
+        }
+    }
+    Err(cluster.context.violate(
+        0,
+        REPAIR,
+        format!("m{} runs with a log from which it could not start", at + 1),
+    ))
+}
+
+/// Ends all faults, and returns the id of the group.
+fn prepare_scenario(cluster: &mut ServerCluster, group: usize) -> Step<GroupId> {
+    require(!workload::exists(), "a user's state has other commands")?;
+    cluster.heal()?;
+    require(
+        cluster.repairs.copies(&cluster.hosts).logs.len() == cluster.hosts.wanted().len(),
+        "a directory may be beyond repair",
+    )?;
+    let id = if group == 0 { Some(GroupId::MAIN) } else { cluster.context.lock().groups[group].id };
+    id.filter(|_| cluster.context.wanted_groups().contains(&group))
+        .ok_or(Abort::Skipped("there is no such group"))
+}
+
+fn finish_scenario(cluster: &mut ServerCluster) -> Step {
+    cluster.repairs.is_loss_intended = false;
+    cluster.hosts.disturb();
+    cluster.heal()?;
+    cluster.converge()
+}
+
+/// Commits a command, and returns the last entry that all replicas on these hosts have after that.
+fn commit_entry(cluster: &mut ServerCluster, group: usize, id: GroupId, hosts: &[usize]) -> Step<EntryId> {
+    cluster.run_one_shot(group, "a command", Caller::append)?;
+    cluster.run_for(Duration::from_millis(200))?;
+    let copies = cluster.repairs.copies(&cluster.hosts);
+    let replicas: Vec<_> = copies.replicas(id).filter(|(at, _)| hosts.contains(at)).collect();
+    let is_everywhere = |entry: &EntryId| replicas.iter().all(|(_, replica)| find(replica, *entry).is_some());
+    let entries = replicas.iter().take(1).flat_map(|(_, replica)| replica.entries.iter().rev());
+    entries.map(|entry| entry.id).find(is_everywhere).ok_or(Abort::Skipped("the entry is compacted"))
+}
+
+/// Chooses defects that destroy an entry on these hosts, so that only the other hosts can have it.
+fn defects_in(
+    cluster: &ServerCluster,
+    group: GroupId,
+    entry: EntryId,
+    hosts: &[usize],
+    random: &mut Random,
+) -> Step<Vec<(usize, Defect)>> {
+    let (copies, mut defects) = (cluster.repairs.copies(&cluster.hosts), Vec::new());
+    for (at, replica) in copies.replicas(group).filter(|(at, _)| hosts.contains(at)) {
+        let defect = find(replica, entry).and_then(|entry| Defect::in_entry(entry, random));
+        let defect = defect.filter(|_| replica.snapshot.index < entry.index);
+        let (defect, disk) = (
+            defect.ok_or(Abort::Skipped("a snapshot has the entry"))?,
+            cluster.hosts[at].machine.disk().fork(0),
+        );
+        let log = defect.apply(&disk).ok().and_then(|_| read_log(&disk).ok());
+        let log = log.filter(|log| promises(log) == promises(&copies.logs[&at]));
+        let log = log.ok_or(Abort::Skipped("the record of the entry is damaged too"))?;
+        let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
+        require(is_hit, "the page has only zeros of the entry")?;
+        // If another server has the entry, it may be unconfirmed here. Later entries may be on no other server.
+        let mut unconfirmed =
+            log.groups.iter().flat_map(|(id, it)| it.unconfirmed.iter().map(|index| (*id, *index)));
+        require(
+            unconfirmed.all(|other| other == (group, entry.index)),
+            "the page has a write that may be discarded",
+        )?;
+        defects.push((at, defect));
+    }
+    Ok(defects)
+}
+
+/// Waits until no running server needs a damaged entry any more.
+fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId) -> Step {
+    let bad_blocks =
+        |cluster: &ServerCluster| cluster.hosts.iter().filter(|host| host.disk_history.has_bad_block).count();
+    let bad_blocks_before = bad_blocks(cluster);
+    for _ in 0..30 {
+        cluster.run_for(Duration::from_secs(1))?;
+        if cluster
+            .repairs
+            .copies(&cluster.hosts)
+            .lost()
+            .iter()
+            .all(|(_, item)| *item != Item::Entry(group, entry))
+        {
+            cluster.context.count(Count::AllCopiesReplaced);
+            return Ok(());
+        }
+        let has_restarted = bad_blocks(cluster) < bad_blocks_before;
+        if has_restarted || cluster.hosts.wanted().into_iter().any(|at| cluster.hosts[at].status().is_none())
+        {
+            // A write to a bad block has stopped a server, so its memory is gone, and the last copy with it.
+            cluster.repairs.check_copies(&mut cluster.hosts);
+            return Ok(());
+        }
+    }
+    Err(cluster.context.violate(
+        0,
+        REPAIR,
+        format!("no running server has replaced entry {entry} of {group}"),
+    ))
+}
+
+/// Damages servers that are down. After their start, the group must not answer, and each of them must say why.
+fn expect_wait(
+    cluster: &mut ServerCluster,
+    group: usize,
+    entry: EntryId,
+    defects: &[(usize, Defect)],
+) -> Step {
+    cluster.hosts.disturb();
+    cluster.repairs.is_loss_intended = true;
+    cluster.context.lock().damage_warnings.clear();
+    for (at, defect) in defects {
+        cluster.repairs.apply_defect(&mut cluster.hosts, *at, defect);
+    }
+    let program = cluster.clients.start_one_shot(group, cluster.hosts.contact_addresses(), Caller::append);
+    cluster.run_for(WAIT)?;
+    let is_answered = program.is_finished();
+    program.kill();
+    if is_answered {
+        return Err(cluster.context.violate(
+            group,
+            REPAIR,
+            format!("a command is answered without entry {entry}"),
+        ));
+    }
+    for (at, _) in defects {
+        let host = cluster.hosts[*at].machine.host();
+        let is_silent = {
+            let shared = cluster.context.lock();
+            !shared.damage_warnings.contains(&host) && !shared.blocked_logs.contains(&host)
+        };
+        if is_silent {
+            return Err(cluster.context.violate(
+                group,
+                REPAIR,
+                format!("m{} does not say what is missing", at + 1),
+            ));
+        }
+    }
+    cluster.context.count(Count::WaitsForCopy);
+    Ok(())
+}

@@ -1,0 +1,144 @@
+//! Damages the files of servers, which must repair them without an operator as long as an intact copy of each committed
+//! entry exists.
+//!
+//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact copy, or both
+//! copies of a record. A later fault may still do that: a server with the last copy is removed, or a power failure tears a write
+//! next to a damaged page. Then the damage is taken back, and the simulation goes on.
+//!
+//! | file | |
+//! |---|---|
+//! | `places` | chooses a defect |
+//! | `last_copy` | scenarios in which no server that runs has an intact copy of an entry |
+
+mod last_copy;
+pub(in crate::servers) mod places;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use self::{
+    last_copy::{damage_all_copies, damage_both_zones, damage_last_write},
+    places::{Defect, is_small_file},
+};
+use crate::{
+    disk::Unsynced,
+    plan::{Corruption, PowerLoss, Target},
+    random::Random,
+    servers::{
+        Step,
+        checks::{
+            copies::{Copies, find, promises, read_log, read_log_with},
+            repairs::{CHECK_INTERVAL, REPAIR},
+        },
+        cluster::ServerCluster,
+        hosts::{Host, Hosts},
+    },
+};
+
+/// How many defects are tried for each one that a plan asks for.
+const ATTEMPTS: u32 = 4;
+
+pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Corruption) -> Step {
+    match *corruption {
+        Corruption::Scattered { ref targets, places, choice, crash, down } => {
+            scatter_damage(cluster, group, targets, places, choice, crash.map(|power| (power, down)))
+        }
+        Corruption::AllCopies { choice, are_running } => {
+            cluster.while_idle(|cluster| damage_all_copies(cluster, group, choice, are_running))
+        }
+        Corruption::BothZones { target, choice } => {
+            cluster.while_idle(|cluster| damage_both_zones(cluster, group, target, choice))
+        }
+        Corruption::LastWrite { target, choice, idle } => {
+            cluster.while_idle(|cluster| damage_last_write(cluster, group, target, choice, idle))
+        }
+    }?;
+    Ok(())
+}
+
+fn scatter_damage(
+    cluster: &mut ServerCluster,
+    group: usize,
+    targets: &[Target],
+    places: u32,
+    choice: u64,
+    crash: Option<(PowerLoss, Duration)>,
+) -> Step {
+    if !cluster.hosts.was_settled || cluster.hosts.lost_data_at.is_some() {
+        cluster.await_settled()?;
+    }
+    let hosts =
+        targets.iter().map(|target| cluster.hosts.resolve(group, *target)).collect::<Step<BTreeSet<_>>>()?;
+    // The end of these logs is whole: no write is torn.
+    let is_whole = |host: &Host| {
+        let since = host.running.as_ref().filter(|_| host.status().is_some()).map(|running| running.since);
+        since.is_some_and(|since| since + 2 * CHECK_INTERVAL < cluster.now())
+            && !host.has_disk_fault()
+            && !host.disk_history.was_exhausted
+    };
+    let mut whole: Vec<_> = hosts.iter().copied().filter(|at| is_whole(&cluster.hosts[*at])).collect();
+    if let Some((power, down)) = crash {
+        whole.retain(|_| power == PowerLoss::None);
+        hosts.iter().for_each(|at| cluster.hosts.crash(*at, power, down));
+    }
+    cluster.hosts.disturb();
+    let (mut copies, mut random) = (cluster.repairs.copies(&cluster.hosts), Random::new(choice, "defects"));
+    // Half of the time, the same entry is hit on all these servers, as far as the cluster must survive that.
+    let replicas: Vec<_> = copies.logs.values().flat_map(|log| &log.groups).collect();
+    let common =
+        random.pick(&replicas).and_then(|(id, replica)| Some((**id, random.pick(&replica.entries)?.id)));
+    let common = common.filter(|_| random.per_mille(500));
+    for at in hosts {
+        let (mut left, mut common) = (places, common);
+        for _ in 0..places * ATTEMPTS {
+            let Some(log) = copies.logs.get(&at).filter(|_| left > 0) else { break };
+            let aimed = common
+                .take()
+                .and_then(|(group, id)| Defect::in_entry(find(log.groups.get(&group)?, id)?, &mut random));
+            if let Some(defect) =
+                aimed.or_else(|| Defect::choose(&cluster.hosts[at].machine.disk(), log, &mut random))
+                && is_survivable(&cluster.hosts, at, &defect, &mut copies, whole.contains(&at))?
+            {
+                cluster.repairs.apply_defect(&mut cluster.hosts, at, &defect);
+                left -= 1;
+            }
+        }
+    }
+    cluster.repairs.check_copies(&mut cluster.hosts);
+    Ok(())
+}
+
+/// Returns whether the cluster must survive a defect, and if so, records it in `copies`.
+fn is_survivable(
+    hosts: &Hosts,
+    at: usize,
+    defect: &Defect,
+    copies: &mut Copies,
+    is_whole: bool,
+) -> Step<bool> {
+    let (disk, before) = (hosts[at].machine.disk().fork(0), copies.lost());
+    let is_first = !disk.damaged_files().contains(&defect.path);
+    if is_small_file(&defect.path) {
+        return Ok(is_first);
+    }
+    let (Ok(()), Ok(intact), Ok(_)) = (disk.write_back(&defect.path), read_log(&disk), defect.apply(&disk))
+    else {
+        return Ok(false);
+    };
+    // The defect may be in a segment whose name is not durable yet, which a server that was only killed still finds.
+    let log = match read_log_with(&disk, Unsynced::Kept).and_then(|_| read_log(&disk)) {
+        Ok(log) if promises(&log) == promises(&intact) => log,
+        read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {
+            let (before, after) = (promises(&intact), read.as_ref().map(promises));
+            let message =
+                format!("{defect:?} alone changes the log of m{} from {before:?} to {after:?}", at + 1);
+            return Err(hosts.context.violate(0, REPAIR, message));
+        }
+        Ok(_) | Err(_) => return Ok(false),
+    };
+    copies.logs.insert(at, log);
+    let is_survivable = copies.lost().is_subset(&before);
+    if !is_survivable {
+        copies.logs.extend(read_log(&hosts[at].machine.disk()).map(|log| (at, log)));
+    }
+    Ok(is_survivable)
+}

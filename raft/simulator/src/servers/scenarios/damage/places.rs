@@ -1,0 +1,149 @@
+//! Chooses a place in the files of a server, and what happens to it.
+
+use std::{
+    io,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use quorate::internals::{LogContents, StoredEntry};
+
+use crate::{counts::Count, disk::SimulatedFileSystem, random::Random, servers::api::DIRECTORY};
+
+const PAGE: u64 = 4096;
+
+/// The size of the fields in a segment's header, in bytes.
+const HEADER_BYTES: u64 = 32;
+
+/// Damage to one bit, or to a range of pages.
+#[derive(Clone, Debug)]
+pub(in crate::servers) struct Defect {
+    pub(in crate::servers) kind: Kind,
+    pub(in crate::servers) path: PathBuf,
+    /// The bit is in the first byte. Other kinds take all pages that these bytes touch.
+    bytes: Range<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::servers) enum Kind {
+    FlipBit,
+    Zero,
+    Unreadable,
+    /// Each page gets the contents of the one that is this many pages further, around the end of the file.
+    Misplaced(u64),
+}
+
+impl Defect {
+    /// Chooses any defect in a server's directory. Most are aimed at a part of the format, because chance would seldom hit it.
+    pub(in crate::servers) fn choose(
+        disk: &SimulatedFileSystem,
+        log: &LogContents,
+        random: &mut Random,
+    ) -> Option<Self> {
+        let groups: Vec<_> = log.groups.values().collect();
+        let (entries, (last, ends)) = (&random.pick(&groups)?.entries, log.end.clone());
+        let (path, offset) = match random.below(12) {
+            0..=2 => return Some(Self::in_entry(random.pick(entries)?, random)?.widened(random)),
+            3 | 4 => {
+                return Some(
+                    Self::in_entry(entries.iter().rev().nth(random.index(3))?, random)?.widened(random),
+                );
+            }
+            // The last records of a zone, or its end marker.
+            5 | 6 => (last, (ends[random.index(2)] + 15).saturating_sub(random.below(200))),
+            7 => (any_place(disk, "log/segment-", random)?.0, random.below(HEADER_BYTES)),
+            8 => any_place(disk, "log/s", random)?,
+            9 | 10 => any_place(disk, "log/snapshot-", random)?,
+            _ => return Self::in_small_file(disk, random),
+        };
+        Some(Self::at(path, offset, random).widened(random))
+    }
+
+    /// Chooses a defect in a file that is directly in a server's directory.
+    pub(in crate::servers) fn in_small_file(disk: &SimulatedFileSystem, random: &mut Random) -> Option<Self> {
+        any_place(disk, "", random).map(|(path, offset)| Self::at(path, offset, random))
+    }
+
+    /// Chooses a defect that destroys this entry. Returns `None` if it is damaged already.
+    pub(super) fn in_entry(entry: &StoredEntry, random: &mut Random) -> Option<Self> {
+        let (path, bytes) = entry.place.clone()?;
+        Some(Self::at(path, bytes.start + random.below(bytes.end - bytes.start), random))
+    }
+
+    /// Chooses a range that has all records of the last segment, in both zones.
+    pub(super) fn in_both_zones(log: &LogContents, random: &mut Random) -> Self {
+        let (path, [_, end]) = log.end.clone();
+        Self { kind: [Kind::Zero, Kind::Misplaced(2)][random.index(2)], path, bytes: 0..end }
+    }
+
+    fn at(path: PathBuf, offset: u64, random: &mut Random) -> Self {
+        let kinds = [
+            Kind::FlipBit,
+            Kind::FlipBit,
+            Kind::Zero,
+            Kind::Zero,
+            Kind::Unreadable,
+            Kind::Misplaced(1 + random.below(3)),
+        ];
+        Self { kind: kinds[random.index(kinds.len())], path, bytes: offset..offset + 1 }
+    }
+
+    /// Often adds the pages before and after this defect.
+    fn widened(self, random: &mut Random) -> Self {
+        let mut more =
+            || if self.kind == Kind::FlipBit { 0 } else { PAGE * [0, 0, 0, 1, 2, 16][random.index(6)] };
+        Self { bytes: self.bytes.start.saturating_sub(more())..self.bytes.end + more(), ..self }
+    }
+
+    /// Returns whether this may take both copies of a record. The index zone is the first eighth of a segment.
+    pub(super) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
+        let size = disk.contents(&self.path).map_or(0, |contents| contents.len() as u64);
+        (self.bytes.start + 1..self.bytes.end).contains(&(size / 8).next_multiple_of(PAGE))
+    }
+
+    /// Damages the disk, and returns what to count.
+    pub(in crate::servers) fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<Count> {
+        let Self { kind, path, bytes } = self;
+        disk.write_back(path)?;
+        let contents = disk.contents(path)?;
+        let pages: Vec<_> = contents.chunks(usize::try_from(PAGE).map_err(io::Error::other)?).collect();
+        let mut numbers = bytes.start / PAGE..bytes.end.div_ceil(PAGE).min(pages.len() as u64);
+        match *kind {
+            Kind::FlipBit => {
+                disk.flip_bit(path, bytes.start, bytes.start.to_le_bytes()[0]).map(|()| Count::BitsFlipped)
+            }
+            Kind::Zero => {
+                numbers.try_for_each(|page| disk.zero_page(path, page * PAGE)).map(|()| Count::PagesZeroed)
+            }
+            Kind::Unreadable => numbers
+                .try_for_each(|page| disk.make_unreadable(path, page * PAGE))
+                .map(|()| Count::PagesUnreadable),
+            Kind::Misplaced(distance) => {
+                let other =
+                    |page: u64| pages[usize::try_from(page + distance).unwrap_or_default() % pages.len()];
+                numbers
+                    .try_for_each(|page| disk.misplace_page(path, page * PAGE, other(page)))
+                    .map(|()| Count::PagesMisplaced)
+            }
+        }
+    }
+}
+
+/// Returns whether a file is directly in the directory of a server.
+pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
+    path.parent() == Some(Path::new(DIRECTORY))
+}
+
+/// Chooses a byte in a file whose name in the server's directory begins with `prefix`, or in a small file if that is empty.
+/// Zeros are left out, and so are files that are being written under a temporary name.
+fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> Option<(PathBuf, u64)> {
+    let (start, mut files) = (format!("{DIRECTORY}/{prefix}"), disk.files());
+    files.retain(|path| {
+        let matches =
+            if prefix.is_empty() { is_small_file(path) } else { path.to_string_lossy().starts_with(&start) };
+        matches && path.extension().is_none() && !path.ends_with("lock")
+    });
+    let path = random.pick(&files)?.clone();
+    let written = (0..).zip(disk.contents(&path).ok()?).filter(|(_, byte)| *byte != 0);
+    Some((path, *random.pick(&written.map(|(offset, _)| offset).collect::<Vec<_>>())?))
+}

@@ -1,0 +1,227 @@
+//! Directories of servers that are emptied, damaged beyond repair, or replaced by an old copy.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    internals::LogContents,
+    storage::{FileSystem as _, OpenMode},
+};
+
+use super::damage::places::Defect;
+use crate::{
+    disk::SimulatedFileSystem,
+    random::Random,
+    servers::{
+        Abort, Step,
+        api::{Bootstrap, DIRECTORY},
+        checks::{
+            copies::{promises, read_log},
+            repairs::require_no_damage,
+        },
+        cluster::ServerCluster,
+        hosts::{Directory, Hosts},
+        require,
+        shared::ProbeKind,
+    },
+};
+
+/// Damage to one file.
+#[derive(Debug)]
+pub(super) enum Damage {
+    Defect(Defect),
+    Truncate { path: PathBuf, size: u64 },
+    Delete { path: PathBuf },
+}
+
+impl Damage {
+    /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`.
+    fn choose(disk: &SimulatedFileSystem, log: &LogContents, random: &mut Random) -> Option<Self> {
+        let defect = if random.per_mille(300) {
+            Defect::in_small_file(disk, random)
+        } else {
+            Defect::choose(disk, log, random)
+        }?;
+        let (size, path) = (disk.contents(&defect.path).ok()?.len() as u64, defect.path.clone());
+        Some(match random.below(4) {
+            0 => Self::Delete { path },
+            1 => Self::Truncate { path, size: random.below(size) },
+            _ => Self::Defect(defect),
+        })
+    }
+
+    fn is_in_log(&self) -> bool {
+        let (Self::Defect(Defect { path, .. }) | Self::Truncate { path, .. } | Self::Delete { path }) = self;
+        path.starts_with(Path::new(DIRECTORY).join("log"))
+    }
+
+    fn apply(&self, disk: &SimulatedFileSystem) -> io::Result<()> {
+        match self {
+            Self::Defect(defect) => defect.apply(disk).map(drop),
+            Self::Truncate { path, size } => {
+                let file = disk.open(path, OpenMode::ReadWrite)?;
+                file.set_size(*size).and_then(|()| file.sync_all())
+            }
+            Self::Delete { path } => {
+                disk.remove(path).and_then(|()| disk.sync_directory(path.parent().unwrap_or(Path::new("/"))))
+            }
+        }
+    }
+}
+
+/// Returns a copy of a disk that nobody uses, with damage in one or two places of the server's directory.
+pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Vec<Damage>)> {
+    let (copy, mut random) = (disk.fork(choice), Random::new(choice, "defects"));
+    let log = read_log(disk).map_err(|_| Abort::Skipped("its log is damaged already"))?;
+    let damage: Vec<_> =
+        (0..=random.below(2)).filter_map(|_| Damage::choose(disk, &log, &mut random)).collect();
+    require(
+        !damage.is_empty() && damage.iter().all(|it| it.apply(&copy).is_ok()),
+        "the file cannot be damaged",
+    )?;
+    Ok((copy, damage))
+}
+
+/// Returns a copy of a disk as a power failure would leave it.
+pub(super) fn after_power_failure(disk: &SimulatedFileSystem, seed: u64) -> SimulatedFileSystem {
+    let copy = disk.fork(seed);
+    copy.stop_failing();
+    copy.restart();
+    copy
+}
+
+pub(super) fn empty_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
+    check_can_lose_data(cluster, at)?;
+    cluster.hosts.empty(at, downtime);
+    cluster.hosts.on_data_lost(at);
+    Ok(())
+}
+
+/// Deletes the files of a running server, which must notice that although its writes still succeed.
+pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
+    cluster.heal()?;
+    check_can_lose_data(cluster, at)?;
+    let (disk, states) = (cluster.hosts[at].machine.disk(), Path::new(DIRECTORY).join("states"));
+    for path in disk.files().iter().filter(|path| path.starts_with(DIRECTORY) && !path.starts_with(&states)) {
+        let _deleted = disk.remove(path);
+    }
+    cluster.hosts[at].disk_history.was_deleted = true;
+    if !cluster.run_until(Duration::from_secs(5), |cluster| cluster.hosts[at].running.is_none())? {
+        return Err(cluster.context.violate(
+            0,
+            "durability",
+            format!("m{} runs without its directory", at + 1),
+        ));
+    }
+    cluster.hosts.empty(at, downtime);
+    cluster.hosts.on_data_lost(at);
+    Ok(())
+}
+
+pub(super) fn damage_directory(
+    cluster: &mut ServerCluster,
+    at: usize,
+    choice: u64,
+    downtime: Duration,
+) -> Step {
+    cluster.await_settled()?;
+    check_can_lose_data(cluster, at)?;
+    let node = cluster.hosts[at].status().ok_or(Abort::Skipped("it is not running"))?.node;
+    // The damage is judged by what is on the disk now, so no later power failure may take anything from it.
+    let (durable, promised) =
+        (cluster.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
+    let torn = after_power_failure(&durable, choice);
+    let (disk, damage) = damaged(&torn, choice)?;
+    cluster.context.note(format!("m{}: {damage:?}", at + 1));
+    let (found, allowed) = (promised(&disk), [&durable, &torn].map(promised));
+    if found.is_ok() && !allowed.contains(&found) {
+        let message =
+            format!("{damage:?} silently changes the log of m{} from {allowed:?} to {found:?}", at + 1);
+        return Err(cluster.context.violate(0, "durability", message));
+    }
+    if found.is_ok() && damage.iter().all(Damage::is_in_log) {
+        // The server can repair this, so it must start, and keep its node id.
+        cluster.hosts.replace_disk(at, disk, Directory::Of(node), downtime);
+    } else {
+        cluster.hosts.replace_disk(at, disk, Directory::Damaged(node), downtime);
+        cluster.hosts.on_data_lost(at);
+    }
+    Ok(())
+}
+
+pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
+    let host = &cluster.hosts[at];
+    let is_bootstrapping = !cluster.hosts.was_settled
+        && cluster.context.plan.groups.iter().all(|group| group.voters.is_empty())
+        && matches!(&host.options.bootstrap, Bootstrap::Create(list) if list.len() > 1);
+    if !is_bootstrapping {
+        cluster.await_settled()?;
+        // Such a copy would elect itself, and nothing can prevent that.
+        require(replicas_min(&cluster.hosts, at) > 1, "the server is a majority by itself")?;
+    }
+    require(!matches!(cluster.hosts[at].directory, Directory::Damaged(_)), "its directory is damaged")?;
+    cluster.hosts[at].copy =
+        Some(after_power_failure(&cluster.hosts[at].machine.disk(), cluster.random.number()));
+    Ok(())
+}
+
+/// Starts a server with an old copy of its directory. It may break promises that it no longer remembers, until a
+/// leader has told it what it has lost. So nothing else fails until it has caught up.
+pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
+    require(cluster.hosts[at].copy.is_some(), "there is no copy of its directory")?;
+    cluster.heal()?;
+    check_can_lose_data(cluster, at)?;
+    let copy =
+        cluster.hosts[at].copy.as_ref().ok_or(Abort::Skipped("there is no copy of its directory"))?.fork(1);
+    cluster.hosts.replace_disk(at, copy, Directory::Restored, downtime + Duration::from_secs(2));
+    cluster.hosts.on_data_lost(at);
+    cluster.hosts.disturb();
+    cluster.heal()?;
+    cluster.probe(ProbeKind::Call, cluster.context.wanted_groups())?;
+    cluster.converge()?;
+    Ok(())
+}
+
+/// Returns the least number of replicas among the groups that have one on this host, including the main group.
+fn replicas_min(hosts: &Hosts, at: usize) -> usize {
+    let (Some(status), address) = (hosts[at].status(), hosts[at].address()) else { return 0 };
+    let groups = status.groups.iter().filter(|group| group.servers.contains(&address));
+    groups.map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
+}
+
+/// Checks that a server may forget what it has promised. In each group, the others must be a majority.
+fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
+    let is_placed = cluster.context.plan.groups.iter().any(|group| !group.voters.is_empty());
+    if cluster.hosts.was_settled || is_placed || !cluster.context.lock().predecessors.is_empty() {
+        require_no_damage(cluster)?;
+        cluster.await_settled()?;
+        let is_damaged =
+            |other: usize| other != at && matches!(cluster.hosts[other].directory, Directory::Damaged(_));
+        require(
+            !cluster.hosts.wanted().into_iter().any(is_damaged),
+            "another server may have damage that it has not noticed",
+        )?;
+        return require(
+            cluster.hosts[at].options.is_learner || replicas_min(&cluster.hosts, at) >= 3,
+            "the others cannot do without its data",
+        );
+    }
+    // If an initial member was given a list that is too short, the initial members in this list may have created the cluster.
+    let lists = cluster.hosts.iter().filter_map(|host| match &host.options.bootstrap {
+        Bootstrap::Create(list) => Some(list.len()),
+        Bootstrap::Join(_) => None,
+    });
+    let initial_members = lists
+        .chain((cluster.hosts.bootstrap.0 > 0).then_some(cluster.hosts.bootstrap.0))
+        .min()
+        .unwrap_or_default();
+    require(
+        (cluster.hosts.emptied_initial_members + 1) * 2 < initial_members,
+        "too few would remember which cluster they create",
+    )?;
+    cluster.hosts.emptied_initial_members += 1;
+    Ok(())
+}

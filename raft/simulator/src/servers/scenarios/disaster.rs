@@ -1,0 +1,449 @@
+//! Disasters that a cluster does not survive. The operators create a new one from the remaining disks or from a backup,
+//! as the guide's page on recovery says.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    GroupId,
+    recovery::{self, Choice, DataDirReport, Plan, RecoveryError},
+    storage::{FileSystem as _, OpenMode},
+};
+
+use super::{
+    directories::{after_power_failure, damaged},
+    outage::complete_operations,
+};
+use crate::{
+    checker::Checker,
+    counts::Count,
+    disk::SimulatedFileSystem,
+    os,
+    plan::{AdminOp, PowerLoss, Target, Via},
+    servers::{
+        Abort, Step,
+        api::{self, Bootstrap, DIRECTORY},
+        clients::{Caller, OneShot},
+        cluster::ServerCluster,
+        history::History,
+        hosts::{Directory, Host, Hosts, RESTART_AFTER},
+        ledger::Command,
+        require,
+        shared::{Context, ProbeKind},
+        workload,
+    },
+};
+
+const RECOVERY: &str = "recovery from a disaster";
+
+/// The path of a backup on the machine on which it is restored.
+const BACKUP: &str = "/backup";
+
+/// The directory of a server of an earlier cluster that comes back.
+const OLD: &str = "/earlier";
+
+/// How long servers of an earlier cluster run before the new one starts, if they come back first.
+const HEAD_START: Duration = Duration::from_secs(2);
+
+/// How long a leader is cut off before a disaster, unless another one is elected earlier.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
+
+/// A backup that was reported as done.
+#[derive(Clone)]
+pub(in crate::servers) struct Backup {
+    pub(in crate::servers) file: Vec<u8>,
+    pub(in crate::servers) began: Duration,
+    /// What clients had seen of each group when it began.
+    pub(in crate::servers) histories: Vec<History>,
+    /// Its cluster, and the predecessors of that.
+    pub(in crate::servers) clusters: BTreeSet<u64>,
+}
+
+/// The disk of a server that has stopped, by the index of its host.
+type OldDisk = (usize, SimulatedFileSystem);
+
+/// Whose committed entries a recovered cluster must contain.
+#[derive(Clone, Copy)]
+enum Promise {
+    /// The plan has no loss, so damaged survivors count too.
+    AllSurvivors,
+    /// The operators have accepted a loss.
+    IntactSurvivors,
+    /// The operators have accepted a loss, and the other survivors had damage that was not repaired yet.
+    Nothing,
+}
+
+/// Stops all servers, loses the disks of some, and recovers a cluster from the others.
+pub(super) fn lose_disks(
+    cluster: &mut ServerCluster,
+    target: Target,
+    lost: &[u64],
+    damage: Option<u64>,
+) -> Step {
+    if !cluster.hosts.was_settled {
+        cluster.await_settled()?;
+    }
+    let mut survivors = cluster.hosts.wanted();
+    survivors
+        .retain(|at| !lost.contains(&(*at as u64 + 1)) && cluster.hosts[*at].directory != Directory::New);
+    let is_intact = |at: &usize| {
+        cluster.hosts[*at].is_established && matches!(cluster.hosts[*at].directory, Directory::Of(_))
+    };
+    let mut intact: Vec<_> = survivors.iter().copied().filter(is_intact).collect();
+    let hit = damage
+        .filter(|_| intact.len() > 1)
+        .map(|choice| (intact.remove(cluster.random.index(intact.len())), choice));
+    // A voter that was removed a moment ago, or has not written anything yet, may not be enough.
+    require(intact.iter().any(|at| !cluster.operators.is_removing(*at)), "nothing would survive")?;
+    let all: Vec<_> = intact.iter().copied().chain(hit.map(|(at, _)| at)).collect();
+    let [of_all, of_intact, of_none] = [&all[..], &intact[..], &[]].map(|hosts| {
+        (0..=cluster.context.plan.groups.len())
+            .map(|group| surviving_history(&cluster.hosts, group, hosts))
+            .collect()
+    });
+    let first = cluster.hosts.resolve(0, target)?;
+    let mut disks = stop_all(cluster, &survivors);
+    let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
+    if let Some((at, choice)) = hit
+        && let Some((_, disk)) = disks.iter_mut().find(|(other, _)| *other == at)
+        && let Ok((copy, damage)) = damaged(disk, choice)
+    {
+        cluster.context.note(format!("m{}: {damage:?}", at + 1));
+        *disk = copy;
+    }
+    let promise = recover(cluster, first, &disks, &intact)
+        .map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
+    let histories = match promise {
+        Promise::AllSurvivors => of_all,
+        Promise::IntactSurvivors => of_intact,
+        Promise::Nothing => of_none,
+    };
+    cluster.context.count(Count::Disasters);
+    let clusters = {
+        let shared = cluster.context.lock();
+        shared.predecessors.iter().copied().chain(shared.cluster).collect()
+    };
+    continue_on(cluster, first, histories, clusters, old)
+}
+
+/// Cuts the leader off while new clients connect to it, and waits for the next one. So the longest log is not the
+/// most recent one. Returns the number of the old leader's machine.
+pub(super) fn depose_leader(cluster: &mut ServerCluster) -> Step<Option<u64>> {
+    cluster.heal()?;
+    let Some(old) = cluster.hosts.leader_of(0).filter(|_| cluster.hosts.voters().len() >= 3) else {
+        return Ok(None);
+    };
+    cluster.hosts.isolate(old, ELECTION_MAX);
+    cluster.hosts.disturb();
+    cluster.while_idle(|cluster| {
+        let programs = [(); 3]
+            .map(|()| cluster.clients.start_one_shot(0, vec![cluster.hosts[old].address()], Caller::append));
+        cluster.run_for(Duration::from_millis(300))?;
+        programs.into_iter().for_each(OneShot::kill);
+        let leads = |at: usize, host: &Host| {
+            at != old && host.status().is_some_and(|status| status.leader == Some(status.node))
+        };
+        cluster
+            .run_until(ELECTION_MAX, |cluster| {
+                cluster.hosts.iter().enumerate().any(|(at, host)| leads(at, host))
+            })
+            .map(drop)
+    })?;
+    Ok(Some(old as u64 + 1))
+}
+
+/// Stops all servers, and restores a backup.
+pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Step {
+    cluster.run_until(Duration::from_secs(5), |cluster| !cluster.operators.backups.is_empty())?;
+    let backup = cluster
+        .random
+        .pick(&cluster.operators.backups)
+        .cloned()
+        .ok_or(Abort::Skipped("there is no backup"))?;
+    if workload::exists() || cluster.random.per_mille(800) {
+        return restore(cluster, target, backup);
+    }
+    // The clients only read. They have seen more than the new cluster contains, and must not wait for that.
+    cluster.while_idle(|cluster| {
+        cluster.heal()?;
+        cluster.run_one_shot(0, "many commands", |caller| {
+            let _calls: Vec<_> = (0..100).map(|_| caller.call_async()).collect();
+            caller.append()
+        })?;
+        cluster.probe(ProbeKind::Read, vec![0])?;
+        restore(cluster, target, backup)?;
+        cluster.heal()?;
+        cluster.probe(ProbeKind::Read, cluster.context.wanted_groups())?;
+        Ok(())
+    })
+}
+
+/// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know their
+/// sessions, and must not take them for those of its own new clients.
+pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) -> Step {
+    cluster.heal()?;
+    complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
+    let backup = cluster.operators.backups.last().cloned().ok_or(Abort::Skipped("there is no backup"))?;
+    let start = |cluster: &ServerCluster, pause: Duration| {
+        [(); 12].map(|()| {
+            cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), move |caller| {
+                caller.append()?;
+                os::sleep(pause);
+                caller.append()
+            })
+        })
+    };
+    let earlier = start(cluster, 3 * HEAD_START);
+    cluster.run_for(Duration::from_millis(500))?;
+    restore(cluster, target, backup)?;
+    let later = start(cluster, 3 * HEAD_START);
+    cluster.run_for(4 * HEAD_START)?;
+    earlier.into_iter().chain(later).for_each(OneShot::kill);
+    Ok(())
+}
+
+fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step {
+    let (first, mut members) = (cluster.hosts.resolve(0, target)?, cluster.hosts.wanted());
+    members.retain(|at| cluster.hosts[*at].is_established);
+    let mut old = stop_all(cluster, &members);
+    if workload::exists() {
+        // A user's checks may assume that the operators have stopped the old servers for good.
+        old.clear();
+        cluster.clients.start();
+        cluster.context.lock().cluster = None;
+        workload::on_restore(backup.began);
+    }
+    let disk = SimulatedFileSystem::new(cluster.random.number());
+    let restored =
+        write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {
+            run_tool(&mut cluster.hosts, first, disk, || {
+                let restored =
+                    quorate::backup::open(BACKUP).and_then(|backup| backup.restore(DIRECTORY, |_| ()));
+                restored.map_err(|error| error.to_string())
+            })
+        });
+    restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;
+    cluster.context.count(Count::BackupsRestored);
+    continue_on(cluster, first, backup.histories, backup.clusters, old)
+}
+
+/// Returns the part of a group's history that a cluster must contain if it is recovered from these hosts.
+fn surviving_history(hosts: &Hosts, group: usize, intact: &[usize]) -> History {
+    let state = hosts.context.lock().groups[group].clone();
+    let servers = match hosts.statuses().find_map(|status| status.group(group).cloned()) {
+        Some(overview) if state.is_wanted && !hosts.is_reconfiguring => overview.servers,
+        _ if group == 0 => hosts.voters().into_iter().map(|at| hosts[at].address()).collect(),
+        _ => return History::default(),
+    };
+    let replicas: Vec<_> = intact.iter().filter(|at| servers.contains(&hosts[**at].address())).collect();
+    if !hosts.is_reconfiguring && 2 * replicas.len() >= servers.len() {
+        // Every majority contains one of the survivors.
+        return state.history.truncated(state.history.latest);
+    }
+    // A replica may apply an entry before it is durable on its own disk, but not a second before.
+    let durable = replicas.into_iter().filter_map(|at| {
+        let output = hosts[*at].running.as_ref()?.output.lock();
+        let sample =
+            output.samples.get(&group)?.get(2).filter(|sample| sample.incarnation == state.incarnation)?;
+        Some(sample.contents.view.position).filter(|_| sample.contents.view.origin == state.history.origin)
+    });
+    state.history.truncated(durable.max().unwrap_or_default())
+}
+
+/// Cuts the power of all machines with servers, and returns the disks of some.
+fn stop_all(cluster: &mut ServerCluster, kept: &[usize]) -> Vec<OldDisk> {
+    cluster.hosts.end_network_faults();
+    cluster.operators.abandon(|_| true);
+    cluster.hosts.disturb();
+    for at in 0..cluster.hosts.len() {
+        cluster.hosts.crash(at, PowerLoss::Whole, Duration::ZERO);
+    }
+    kept.iter().map(|at| (*at, after_power_failure(&cluster.hosts[*at].machine.disk(), 0))).collect()
+}
+
+/// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from them.
+fn recover(
+    cluster: &mut ServerCluster,
+    first: usize,
+    disks: &[OldDisk],
+    intact: &[usize],
+) -> Result<Promise, String> {
+    let new = SimulatedFileSystem::new(cluster.random.number());
+    let mut places = Vec::new();
+    for (at, disk) in disks {
+        let place = PathBuf::from(format!("/old/m{}", at + 1));
+        for path in disk.files() {
+            let Ok(name) = path.strip_prefix(DIRECTORY) else { continue };
+            let copied = disk.contents(&path).and_then(|contents| write(&new, &place.join(name), &contents));
+            copied.map_err(|error| error.to_string())?;
+        }
+        places.push((place, intact.contains(at)));
+    }
+    let context = cluster.context.clone();
+    run_tool(&mut cluster.hosts, first, new, move || run_recovery(&context, &places))
+}
+
+/// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be durable.
+fn run_tool<T: Send + 'static>(
+    hosts: &mut Hosts,
+    at: usize,
+    disk: SimulatedFileSystem,
+    tool: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    hosts.replace_disk(at, disk, Directory::New, Duration::ZERO);
+    let result = hosts[at].machine.start_process("tool").spawn("main", tool).join();
+    hosts.crash(at, PowerLoss::Whole, Duration::ZERO);
+    result.unwrap_or_else(|| Err("the program was killed".to_owned()))
+}
+
+/// Starts the first server of a new cluster, and lets the others join it. Some or all of them first come back
+/// with their `old` disks, until their operators notice.
+fn continue_on(
+    cluster: &mut ServerCluster,
+    first: usize,
+    histories: Vec<History>,
+    predecessors: BTreeSet<u64>,
+    mut old: Vec<OldDisk>,
+) -> Step {
+    let (earlier, address) = (cluster.context.lock().cluster, cluster.hosts[first].address());
+    cluster.hosts.begin_cluster();
+    cluster.context.lock().checker = Checker::default();
+    (cluster.hosts.lost_data_at, cluster.hosts.network.is_unreliable) = (None, true);
+    cluster.hosts[first].options.is_learner = false;
+    {
+        let mut shared = cluster.context.lock();
+        shared.predecessors = predecessors;
+        shared.groups.iter_mut().zip(histories).for_each(|(state, history)| state.history = history);
+    }
+    for at in 0..cluster.hosts.len() {
+        if at != first {
+            let delay = cluster.random.duration(Duration::ZERO, 6 * RESTART_AFTER);
+            cluster.hosts.empty(at, delay);
+        }
+        let host = &mut cluster.hosts[at];
+        (host.was_member, host.copy, host.downtime) = (at == first, None, None);
+        (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(vec![address.clone()]), false);
+    }
+    old.retain(|(at, _)| *at != first);
+    let is_early = cluster.random.per_mille(500);
+    if is_early {
+        // They come back before the new cluster starts, so their clients return to them.
+        let chance = if cluster.random.per_mille(500) { 1_000 } else { 500 };
+        for (at, disk) in old.drain(..) {
+            if cluster.random.per_mille(chance) {
+                bring_back(cluster, at, &disk, 2 * HEAD_START);
+            }
+        }
+        cluster.hosts[first].start_at = Some(cluster.now() + HEAD_START);
+    }
+    cluster.expect(|cluster| {
+        cluster.context.lock().cluster.is_none().then(|| "the new cluster has not started".to_owned())
+    })?;
+    let is_known = {
+        let shared = cluster.context.lock();
+        shared.cluster == earlier || shared.cluster.is_some_and(|id| shared.predecessors.contains(&id))
+    };
+    if is_known {
+        return Err(cluster.context.violate(
+            0,
+            RECOVERY,
+            "the new cluster has the id of an earlier one".to_owned(),
+        ));
+    }
+    for (at, disk) in old {
+        if cluster.hosts[at].running.is_none() && cluster.random.per_mille(400) {
+            bring_back(cluster, at, &disk, Duration::from_secs(1));
+        }
+    }
+    cluster.run_for(if is_early { HEAD_START } else { Duration::ZERO })
+}
+
+/// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside the new one.
+fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
+    cluster.context.note(format!("m{} comes back with its old data", at + 1));
+    cluster.context.count(Count::OldServersReturned);
+    let (context, host) = (cluster.context.clone(), &cluster.hosts[at]);
+    let (new, options) =
+        (host.machine.disk(), api::ServerOptions { is_latest: true, ..host.options.clone() });
+    let process = host.machine.start_process("old server");
+    for path in disk.files() {
+        let Ok(name) = path.strip_prefix(DIRECTORY) else { continue };
+        let _copied =
+            disk.contents(&path).and_then(|contents| write(&new, &Path::new(OLD).join(name), &contents));
+    }
+    process.spawn("main", move || run_old_program(&context, at, &options));
+    let end = cluster.now() + cluster.random.duration(least, Duration::from_secs(8));
+    cluster.hosts.network.add_foreign_server(process, cluster.hosts[at].address(), end);
+}
+
+/// Recovers a cluster from these directories. Each comes with whether it is expected to be intact.
+fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise, String> {
+    let (mut all, mut intact) = (Vec::new(), Vec::new());
+    for (place, is_intact) in places {
+        let report = match recovery::inspect(place) {
+            Err(RecoveryError::NoMember(_)) => continue,
+            report => report.map_err(|error| error.to_string())?,
+        };
+        context.note(report.to_string());
+        intact.extend(is_intact.then(|| report.clone()));
+        all.push(report);
+    }
+    let logs = all.iter().flat_map(DataDirReport::groups).filter(|(group, _)| *group == GroupId::MAIN);
+    let latest = logs.filter_map(|(_, log)| log.last()).max();
+    let mut plan = Plan::of(all).map_err(|error| error.to_string())?;
+    context.note(plan.to_string());
+    let (main, mut promise) = (&plan.choices()[0], Promise::AllSurvivors);
+    if !main.has_loss() && Some(main.last) < latest {
+        return Err(format!(
+            "the chosen log ends with {}, but the most recent one with {latest:?}",
+            main.last
+        ));
+    }
+    if plan.has_loss() {
+        if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
+            return Err("a loss has not needed the operator's consent".to_owned());
+        }
+        let has_damage = intact
+            .iter()
+            .flat_map(DataDirReport::groups)
+            .any(|(_, log)| log.damaged_entries().next().is_some() || log.is_snapshot_damaged());
+        promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
+        // Damage may hide the proof that the last entries of an intact log belong to the most recent one. Operators who
+        // see that the intact directories have more use only these.
+        let is_kept = |other: &Choice| {
+            plan.choices().iter().any(|own| own.group == other.group && own.last >= other.last)
+        };
+        if let Some(other) = Plan::of(intact).ok().filter(|other| !other.choices().iter().all(is_kept)) {
+            context.note(other.to_string());
+            plan = other;
+        }
+        plan = plan.accept_loss();
+    }
+    plan.execute(DIRECTORY, |_, _| ()).map(|()| promise).map_err(|error| error.to_string())
+}
+
+/// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not apply them.
+fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
+    let logger = context.logger(format!("the old m{}", at + 1));
+    let Ok(server) = api::start_server(context, (at, OLD), options, logger) else { return };
+    let groups = 1..=context.plan.groups.len();
+    let handles: Vec<_> =
+        groups.filter_map(|group| Some((group, server.start_group(group, &[]).ok()?))).collect();
+    loop {
+        for (group, handle) in &handles {
+            let number = context.next_number();
+            context.lock().groups[*group].history.refused.insert(number);
+            let _any = handle.send(api::Request::Call(Command::Append(number)), Duration::from_secs(1));
+        }
+        os::sleep(Duration::from_millis(500));
+    }
+}
+
+fn write(disk: &SimulatedFileSystem, path: &Path, contents: &[u8]) -> io::Result<()> {
+    disk.create_directories(path.parent().unwrap_or(Path::new("/")))?;
+    disk.open(path, OpenMode::CreateNew)?.write_all_at(contents, 0)
+}

@@ -1,0 +1,257 @@
+//! A command that is not deterministic must be found, and a rebuild must repair it. Without one, no server may report a
+//! difference.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
+
+use quorate::server::Comparison;
+
+use crate::{
+    counts::Count,
+    os::Process,
+    plan::{PowerLoss, Target},
+    servers::{
+        Abort, Step,
+        api::Request,
+        cluster::ServerCluster,
+        hosts::RESTART_AFTER,
+        ledger::Command,
+        operators::AdminTask,
+        require,
+        shared::{Context, group_name},
+        workload,
+    },
+    violation::ensure,
+};
+
+const NO_FALSE_ALARMS: &str = "absence of false alarms";
+const DETECTION: &str = "detection of different states";
+const REBUILD: &str = "effect of a rebuild";
+
+/// How often an operator tries a rebuild, or a comparison, while nothing fails.
+const ATTEMPTS: usize = 3;
+
+thread_local! {
+    /// The number of the command that is not deterministic, and the machine on which it has another effect. All simulated
+    /// threads run on this real thread.
+    static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
+}
+
+/// Returns whether the command with this number has another effect on this machine than on the others.
+pub(in crate::servers) fn is_planted(number: u64) -> bool {
+    PLANTED
+        .get()
+        .is_some_and(|(planted, host)| planted == number && Process::current().machine().host() == host)
+}
+
+/// Corrects the program, so that the command has the same effect everywhere if it is applied again.
+pub(in crate::servers) fn correct_program() {
+    PLANTED.set(None);
+}
+
+/// Checks the differences that a server reports, or that an operator has found.
+pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
+    let planted = context.lock().diverged.map(|group| group_name(group).unwrap_or_default());
+    for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
+        let is_planted = planted.as_ref() == Some(&comparison.group);
+        context.report(0, ensure(is_planted, NO_FALSE_ALARMS, || comparison.to_string()));
+    }
+}
+
+/// Whether the state on each host with a replica shows the planted command.
+type Marks = BTreeMap<usize, bool>;
+
+/// Lets a command have another effect on one server, waits until that is found, and repairs it.
+pub(super) fn diverge(
+    cluster: &mut ServerCluster,
+    group: usize,
+    target: Target,
+    verifies: bool,
+    interrupt: Duration,
+) -> Step {
+    cluster.heal()?;
+    cluster.expect(|cluster| {
+        let is_rebuilding = cluster.operators.rebuilds.iter().any(|(_, task)| !task.is_finished());
+        is_rebuilding.then(|| "a rebuild has not ended".to_owned())
+    })?;
+    let (at, replicas) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    let group = if replicas.len() > 1 && replicas.contains(&at) { group } else { 0 };
+    require(cluster.hosts.wanted().len() > 1, "a single replica cannot differ")?;
+    cluster.context.lock().diverged = Some(group);
+    let host = cluster.hosts[at].machine.host();
+    cluster.run_one_shot(group, "a command that is not deterministic", move |caller| {
+        let number = caller.next_number();
+        PLANTED.set(Some((number, host)));
+        caller.send(Request::Call(Command::Append(number)))
+    })?;
+    // A snapshot may have spread the difference, or ended it.
+    let marks = marks(cluster, group)?;
+    let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
+    // Without a replica that is right, nothing differs, but a new replica might. So further alarms prove nothing.
+    let from = marks.keys().copied().find(|at| !wrong.contains(at)).ok_or(Abort::Ended)?;
+    if !wrong.is_empty() {
+        expect_difference(cluster, group, &marks, verifies)?;
+        repair(cluster, group, &wrong, from, interrupt)?;
+    }
+    correct_program();
+    cluster.expect(|cluster| {
+        let difference = cluster.hosts.statuses().find_map(|status| status.differences.first().cloned());
+        difference.map(|difference| format!("a server still reports that {difference}"))
+    })?;
+    cluster.context.lock().diverged = None;
+    Ok(())
+}
+
+/// Checks that every server of the group reports which servers have which state.
+fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, verifies: bool) -> Step {
+    let servers = |mark: bool| {
+        let hosts = marks.iter().filter(|(_, is_marked)| **is_marked == mark);
+        hosts.filter_map(|(at, _)| Some(cluster.hosts[*at].status()?.node.0)).collect::<BTreeSet<_>>()
+    };
+    let (name, expected) =
+        (group_name(group).unwrap_or_default(), BTreeSet::from([servers(true), servers(false)]));
+    let is_right = |it: &Comparison| {
+        it.group == name
+            && it.states.iter().map(|servers| servers.iter().copied().collect()).collect::<BTreeSet<_>>()
+                == expected
+    };
+    if verifies && !verify(cluster)?.iter().any(is_right) {
+        return Err(cluster.context.violate(
+            group,
+            DETECTION,
+            format!("`verify` does not show the states {expected:?}"),
+        ));
+    }
+    let unaware = |cluster: &ServerCluster| {
+        let knows =
+            |at: &usize| cluster.hosts[*at].status().is_some_and(|it| it.differences.iter().any(is_right));
+        marks.keys().copied().find(|at| !knows(at))
+    };
+    cluster.run_until(cluster.context.plan.liveness_phase, |cluster| unaware(cluster).is_none())?;
+    if let Some(at) = unaware(cluster) {
+        return Err(cluster.context.violate(
+            group,
+            DETECTION,
+            format!("m{} does not report the states {expected:?}", at + 1),
+        ));
+    }
+    cluster.context.count(Count::DifferencesFound);
+    Ok(())
+}
+
+/// Rebuilds the replicas with the wrong state while clients use them. Their power fails as soon as that is reported as
+/// done, and the program still has its bug, so neither the log nor an old snapshot may be used again.
+fn repair(
+    cluster: &mut ServerCluster,
+    group: usize,
+    wrong: &[usize],
+    from: usize,
+    interrupt: Duration,
+) -> Step {
+    for at in wrong.iter().copied() {
+        if !interrupt.is_zero() {
+            let task = start_rebuild(cluster, group, at, from);
+            cluster.run_for(interrupt)?;
+            cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
+            cluster.hosts.disturb();
+            let _interrupted = cluster.await_admin(task, "a rebuild")?;
+        }
+        for attempt in 1.. {
+            cluster.expect(ServerCluster::why_unsettled)?;
+            let task = start_rebuild(cluster, group, at, from);
+            match cluster.await_admin(task, "a rebuild")? {
+                Ok(()) => break,
+                Err(_) if attempt < ATTEMPTS => {}
+                Err(error) => {
+                    return Err(cluster.context.violate(
+                        group,
+                        REBUILD,
+                        format!("it fails again and again: {error}"),
+                    ));
+                }
+            }
+        }
+        cluster.context.count(Count::Rebuilds);
+        // Another wrong replica could lead, and send its snapshot to a server that was down.
+        if wrong.len() == 1 {
+            cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
+            cluster.hosts.disturb();
+        }
+    }
+    match marks(cluster, group)?.into_iter().find(|(_, is_marked)| *is_marked) {
+        Some((at, _)) => {
+            Err(cluster.context.violate(group, REBUILD, format!("m{} has the wrong state after it", at + 1)))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Begins to rebuild a replica that is right. The faults of the plan continue meanwhile, so it may fail.
+pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
+    let (at, mut others) = (cluster.hosts.resolve(group, target)?, cluster.hosts.replica_hosts(group));
+    others.retain(|other| *other != at);
+    let from = *cluster.random.pick(&others).ok_or(Abort::Skipped("there is no other replica"))?;
+    let task = start_rebuild(cluster, group, at, from);
+    cluster.operators.rebuilds.push(task);
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Checks that a comparison shows all replicas to be equal. They must have converged.
+pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
+    for comparison in verify(cluster)? {
+        let is_alone = comparison.states.is_empty() && comparison.unchecked.len() == 1;
+        // A user's state need not have a digest, and a plan for it may have a network that is too slow.
+        if !comparison.unchecked.is_empty() && !is_alone && !workload::exists() {
+            return Err(cluster.context.violate(
+                0,
+                DETECTION,
+                format!("although nothing fails, {comparison}"),
+            ));
+        }
+        cluster.context.lock().counts.add(Count::Comparisons, comparison.states.len() as u64);
+    }
+    cluster.tick()
+}
+
+/// Compares the replicas of all groups. Repeats that if a server was left out.
+fn verify(cluster: &mut ServerCluster) -> Step<Vec<Comparison>> {
+    let mut comparisons = Vec::new();
+    for _ in 0..ATTEMPTS {
+        let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.verify());
+        comparisons = cluster.await_admin(task, "a comparison")?.unwrap_or_default();
+        check_alarms(&cluster.context, &comparisons);
+        let is_complete = |it: &Comparison| it.unchecked.len() <= usize::from(it.states.is_empty());
+        if !comparisons.is_empty() && comparisons.iter().all(is_complete) {
+            break;
+        }
+    }
+    Ok(comparisons)
+}
+
+/// Waits until the replicas have applied the same commands, and looks at their states.
+fn marks(cluster: &mut ServerCluster, group: usize) -> Step<Marks> {
+    cluster
+        .hosts
+        .iter()
+        .filter_map(|host| host.running.as_ref())
+        .for_each(|it| it.output.lock().samples.clear());
+    cluster.converge()?;
+    let mark = |at: usize| {
+        let output = cluster.hosts[at].running.as_ref()?.output.lock();
+        Some((at, output.samples.get(&group)?.front()?.contents.is_marked))
+    };
+    Ok(cluster.hosts.wanted().into_iter().filter_map(mark).collect())
+}
+
+fn start_rebuild(cluster: &ServerCluster, group: usize, at: usize, from: usize) -> AdminTask<()> {
+    let [server, from] = [at, from].map(|at| cluster.hosts[at].address());
+    cluster.context.note(format!("rebuild group {group} on {server} from {from}"));
+    cluster.operators.start_admin(&cluster.hosts, move |admin| {
+        admin.rebuild(group_name(group).as_deref(), server, from).wait(Duration::MAX)
+    })
+}

@@ -1,0 +1,93 @@
+//! Checks that the cluster makes progress while a fault lasts. Nothing else fails meanwhile.
+
+use std::time::Duration;
+
+use quorate::{runtime::RefusalReason, typed::CallError};
+
+use super::slowness::store;
+use crate::{
+    os,
+    plan::{Direction, Fault, PowerLoss, Target, for_catching_up},
+    servers::{
+        Step, api::Request, clients::Caller, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
+        load::Blob, require, workload,
+    },
+};
+
+/// The size of the state. Its snapshot needs ten seconds on a slow link.
+const STATE_BYTES: usize = 500_000;
+
+/// A client sends a command of this size after each pause. That is less than half of what a slow link carries.
+const COMMAND_BYTES: usize = 4_000;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// A follower has caught up when it lacks no more entries than are on their way to it.
+const LAG_MAX: u64 = 5;
+
+/// Gives one machine a fault, and checks that the other servers apply the commands of a client meanwhile.
+pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) -> Step {
+    let nodes = &cluster.context.plan.nodes;
+    let is_one_way = matches!(fault, Fault::Isolate(Direction::Inbound));
+    // Thesis §6.2 and §9.6.
+    require(!is_one_way || (nodes.pre_vote && nodes.check_quorum), "it needs pre-vote and check-quorum")?;
+    cluster.heal()?;
+    require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
+    let at = cluster.hosts.resolve(0, target)?;
+    cluster.hosts.add_fault(at, fault, UNTIL_ENDED);
+    cluster.hosts.disturb();
+    // Its commands fill the room that a full disk had left in its files.
+    let program = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
+        (0..10).try_for_each(|_| until_accepted(|| pad(caller)))?;
+        until_accepted(|| caller.append())
+    });
+    cluster.await_one_shot(program, &format!("a client during {fault:?} on m{}", at + 1))?;
+    cluster.hosts.end_network_faults();
+    Ok(())
+}
+
+/// Lets a follower miss a large snapshot, and checks that it catches up over a slow link while a client writes.
+pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
+    let plan = &cluster.context.plan;
+    require(!workload::exists(), "a user's state has other commands")?;
+    require(plan.nodes == for_catching_up() && !plan.on_disk, "the settings do not promise it")?;
+    cluster.heal()?;
+    require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
+    let at = cluster.hosts.resolve(0, Target::Follower)?;
+    cluster.hosts.keep_down(at, PowerLoss::None);
+    // The leader keeps no more entries for a follower than twice the size of its snapshot.
+    (0..4).try_for_each(|_| store(cluster, STATE_BYTES))?;
+    let writer = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
+        loop {
+            pad(caller)?;
+            os::sleep(PAUSE);
+        }
+    });
+    cluster.hosts.add_fault(at, Fault::SlowLinks, UNTIL_ENDED);
+    cluster.hosts[at].start_at = Some(cluster.now());
+    cluster.run_for(Duration::from_secs(3))?;
+    cluster.expect(|cluster| {
+        let lag = cluster.context.lock().checker.lag(at);
+        lag.is_none_or(|lag| lag > LAG_MAX)
+            .then(|| format!("m{} lacks {lag:?} entries on a slow link", at + 1))
+    })?;
+    writer.kill();
+    cluster.hosts.end_network_faults();
+    store(cluster, 0)?;
+    Ok(())
+}
+
+/// Repeats a command that a leader with a full disk refuses, until it has made way for another one.
+fn until_accepted<T>(send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
+    loop {
+        match send() {
+            Err(CallError::NotAccepted(refusal)) if refusal.reason == RefusalReason::StorageFull => {
+                os::sleep(PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn pad(caller: &Caller) -> Result<(), CallError> {
+    caller.send(Request::Call(Command::Padded(caller.next_number(), Blob::new(COMMAND_BYTES)))).map(drop)
+}

@@ -1,0 +1,111 @@
+//! A greedy client opens many sessions, and leaves large replies on the servers. Nothing else fails meanwhile.
+
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use quorate::typed::CallError;
+
+use crate::{
+    counts::Count,
+    os,
+    servers::{
+        Step,
+        api::{self, Request},
+        checks::liveness::backlog_time,
+        clients::{Caller, OneShot},
+        cluster::ServerCluster,
+        hosts::Hosts,
+        ledger::{Command, View},
+        require, workload,
+    },
+};
+
+/// The greedy client opens more sessions, and asks for more bytes, than [small limits](api::session_limits) allow.
+const SESSIONS: usize = 40;
+const LARGE_REPLIES: usize = 8;
+const LARGE_REPLY_BYTES: usize = 20_000;
+
+/// The reply of the modest client is not so small that the servers would keep it in any case.
+const MODEST_REPLY_BYTES: usize = 1_000;
+
+/// Long enough for a command to be applied.
+const APPLIED: Duration = Duration::from_millis(500);
+
+/// Other clients may still open this many sessions, for commands that they have sent before they became idle.
+const LATE_SESSIONS: u64 = 4;
+
+/// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get that
+/// reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
+pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
+    require(!workload::exists(), "the commands of a workload are not those of the ledger")?;
+    cluster.heal()?;
+    // Other clients must not open sessions while these are counted.
+    cluster.run_for(backlog_time(&cluster.hosts))?;
+    let modest = lose_reply(cluster)?;
+    let (before, addresses) = (open_sessions(&cluster.hosts), cluster.hosts.contact_addresses());
+    cluster.run_one_shot(0, "a greedy client", move |caller| open_many_sessions(caller, &addresses))?;
+    modest.process.resume();
+    cluster.await_one_shot(modest, "a modest client beside a greedy one")?;
+    cluster.expect(|cluster| {
+        let open = open_sessions(&cluster.hosts);
+        (open > before + LATE_SESSIONS).then(|| format!("{open} sessions are open instead of {before}"))
+    })?;
+    if cluster.hosts.statuses().any(|status| status.sessions.is_some_and(|usage| usage.evictions > 0)) {
+        cluster.context.count(Count::GreedyClients);
+    }
+    Ok(())
+}
+
+fn open_sessions(hosts: &Hosts) -> u64 {
+    hosts.statuses().filter_map(|status| Some(status.sessions?.sessions)).max().unwrap_or_default()
+}
+
+/// Returns a paused client whose command was applied, and whose connections broke before the reply arrived.
+fn lose_reply(cluster: &mut ServerCluster) -> Step<OneShot> {
+    let servers: Vec<IpAddr> = cluster.hosts.iter().map(|host| host.machine.host()).collect();
+    let (own, is_blocked) = (cluster.operators.machine.host(), Arc::new(AtomicBool::new(false)));
+    let (senders, has_blocked) = (servers.clone(), Arc::clone(&is_blocked));
+    let (os, in_client) = (cluster.context.os.clone(), cluster.context.os.clone());
+    let modest = cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), move |caller| {
+        caller.append()?;
+        senders.iter().for_each(|server| in_client.block(*server, own));
+        has_blocked.store(true, Ordering::Relaxed);
+        let may_be_evicted = api::session_limits(&caller.context.plan).is_some();
+        match caller.send(Request::Call(Command::Fetch(caller.next_number(), MODEST_REPLY_BYTES))) {
+            // The history shows whether the command is applied twice.
+            Err(error) if may_be_evicted && error.may_have_taken_effect() => caller.append(),
+            result => result,
+        }
+    });
+    let has_begun = || is_blocked.load(Ordering::Relaxed) || modest.is_finished();
+    cluster.expect(|_| (!has_begun()).then(|| "a modest client has no session".to_owned()))?;
+    cluster.run_for(APPLIED)?;
+    modest.process.pause();
+    for server in servers {
+        os.reset_connections(server, own);
+        os.unblock(server, own);
+    }
+    Ok(modest)
+}
+
+fn open_many_sessions(caller: &Caller, addresses: &[String]) -> Result<View, CallError> {
+    let connect =
+        || api::remote_group(&api::connect(&caller.context.plan, addresses, None, Duration::MAX), None);
+    let mut handles = Vec::new();
+    for _ in 0..SESSIONS {
+        let handle = connect();
+        handle.send(Request::Call(Command::Append(caller.next_number())), Duration::MAX)?;
+        handles.push(handle);
+    }
+    let handle = connect();
+    let fetch = |_| handle.call_async(Command::Fetch(caller.next_number(), LARGE_REPLY_BYTES));
+    let _uncollected: Vec<_> = (0..LARGE_REPLIES).map(fetch).collect();
+    os::sleep(APPLIED);
+    caller.append()
+}

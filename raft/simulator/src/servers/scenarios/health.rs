@@ -1,0 +1,197 @@
+//! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment, and that the cluster
+//! survives the failures that it promises to survive.
+
+use std::{sync::Arc, time::Duration};
+
+use quorate::{
+    Consistency,
+    client::{Health, ServerStatus},
+};
+
+use super::outage::complete_operations;
+use crate::{
+    counts::Count,
+    plan::{AdminOp, Fault, Impairment, PowerLoss, Target, Via},
+    servers::{
+        Step, api::Request, clients::OneShot, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
+        load, program::Status, require, workload,
+    },
+    violation::Violation,
+};
+
+const TRUTH: &str = "truth of the status";
+
+/// The time between two questions of the operator.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a healthy cluster is asked. That takes longer than a replica may make no progress.
+const QUESTIONS: usize = 4;
+
+/// The guide says that the status shows every impairment after this time.
+const DETECTION: Duration = Duration::from_secs(10);
+
+/// A group with fewer voters can never take a failure.
+const VOTERS_MIN: usize = 3;
+
+/// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with `victim`.
+pub(super) fn check_health(
+    cluster: &mut ServerCluster,
+    group: usize,
+    impairment: Option<Impairment>,
+    target: Target,
+    victim: Target,
+) -> Step {
+    require(!workload::exists(), "a user's state may be slow enough for a warning")?;
+    cluster.heal()?;
+    let additions = vec![AdminOp::Add; VOTERS_MIN.saturating_sub(cluster.hosts.voters().len())];
+    complete_operations(cluster, 0, &additions, Via::Admin)?;
+    cluster.heal()?;
+    await_health(cluster)?;
+    let impaired = cluster.hosts.resolve(group, target)?;
+    let programs = match impairment {
+        Some(impairment) => impair(cluster, group, impairment, impaired)?,
+        None => expect_lasting_health(cluster).map(|()| Vec::new())?,
+    };
+    let mut promised = usize::MAX;
+    for _ in 0..2 {
+        let mut servers = reports(cluster)?;
+        if impairment.is_some() && Health::of(&servers).problems.is_empty() {
+            return Err(cluster.context.violate(
+                group,
+                TRUTH,
+                format!("it finds no problem after {impairment:?}"),
+            ));
+        }
+        // Most plans have a small group, which would hide what the status says about the others.
+        for report in servers.iter_mut().flat_map(|server| &mut server.report) {
+            report.quorums.retain(|quorum| quorum.group.is_empty() || quorum.voters.len() >= VOTERS_MIN);
+        }
+        promised = promised.min(Health::of(&servers).fault_tolerance.unwrap_or(0));
+        cluster.run_for(INTERVAL)?;
+    }
+    if promised > 0 {
+        // Killing a read replica or the server that is impaired anyway would show nothing.
+        let (first, mut victims) = (cluster.hosts.resolve(group, victim)?, cluster.hosts.voters());
+        victims.sort_by_key(|at| (impairment.is_some() && *at == impaired, *at != first));
+        let mut groups = cluster.context.wanted_groups();
+        groups.retain(|group| {
+            cluster
+                .hosts
+                .statuses()
+                .all(|status| status.group(*group).is_none_or(|it| it.servers.len() >= VOTERS_MIN))
+        });
+        victims.into_iter().take(promised).for_each(|at| cluster.hosts.keep_down(at, PowerLoss::None));
+        for group in groups {
+            let what = "a command after a failure that the status has allowed";
+            cluster.run_one_shot(group, what, |caller| {
+                caller.send(Request::Call(Command::Append(caller.next_number())))
+            })?;
+        }
+        cluster.context.count(Count::FailuresTolerated);
+    }
+    load::release_queries();
+    programs.into_iter().for_each(OneShot::kill);
+    cluster.hosts.disturb();
+    cluster.heal()?;
+    Ok(())
+}
+
+/// Impairs the cluster until the status must know it. Returns the programs whose requests may be stuck.
+fn impair(
+    cluster: &mut ServerCluster,
+    group: usize,
+    impairment: Impairment,
+    at: usize,
+) -> Step<Vec<OneShot>> {
+    let mut programs = Vec::new();
+    match impairment {
+        Impairment::Down => {
+            require(cluster.hosts.wanted().len() > 1, "no server would answer")?;
+            cluster.hosts.keep_down(at, PowerLoss::None);
+        }
+        Impairment::StalledDisk => cluster.hosts.add_fault(at, Fault::StallDisk, UNTIL_ENDED),
+        Impairment::LinkBetweenFollowers => {
+            let (leader, mut followers) = (cluster.hosts.leader_of(0), cluster.hosts.wanted());
+            followers.retain(|other| Some(*other) != leader);
+            followers.sort_by_key(|other| *other != at);
+            require(followers.len() >= 2, "there are no two followers")?;
+            cluster.hosts.add_fault(followers[0], Fault::Cut(followers[1] as u64 + 1), UNTIL_ENDED);
+        }
+        Impairment::StuckQuery => {
+            let group = if cluster.hosts.replica_hosts(group).contains(&at) { group } else { 0 };
+            load::hold_queries();
+            let request = Request::Query(Consistency::Local, Command::SlowGet);
+            let address = cluster.hosts[at].address();
+            programs.push(
+                cluster.clients.start_one_shot(group, vec![address.clone()], |caller| caller.send(request)),
+            );
+            cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+            if cluster.context.is_on_disk() {
+                // A state on disk is read on another thread. Nothing is stuck until a command waits for the query's lock.
+                programs.push(cluster.clients.start_one_shot(group, vec![address], |caller| {
+                    caller.send(Request::Call(Command::Append(caller.next_number())))
+                }));
+            }
+        }
+    }
+    cluster.hosts.disturb();
+    cluster.run_for(DETECTION)?;
+    Ok(programs)
+}
+
+/// Waits until the status finds no problem. Nothing may fail meanwhile.
+pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
+    let end = cluster.now() + cluster.context.plan.liveness_phase;
+    loop {
+        let problems = health(cluster)?.problems;
+        if problems.is_empty() {
+            return Ok(());
+        }
+        if cluster.now() >= end {
+            return Err(cluster.context.violate(
+                0,
+                Violation::RECOVERY,
+                format!("the status still says {problems:?}"),
+            ));
+        }
+        cluster.run_for(INTERVAL / 2)?;
+    }
+}
+
+/// Checks that the status of a healthy cluster finds nothing, and allows a minority of its smallest group to fail.
+fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
+    // The last faults may have left connections behind that have yet to time out.
+    cluster.run_for(DETECTION / 2)?;
+    cluster.heal()?;
+    await_health(cluster)?;
+    for _ in 0..QUESTIONS {
+        cluster.run_for(INTERVAL)?;
+        let health = health(cluster)?;
+        let voters = |status: Arc<Status>| {
+            status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
+        };
+        let expected = cluster.hosts.statuses().map(voters).min().map(|voters| voters.saturating_sub(1) / 2);
+        if !health.problems.is_empty() || health.fault_tolerance != expected {
+            return Err(cluster.context.violate(
+                0,
+                TRUTH,
+                format!("nothing fails, and it says {health:?} instead of {expected:?}"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn health(cluster: &mut ServerCluster) -> Step<Health> {
+    Ok(Health::of(&reports(cluster)?))
+}
+
+fn reports(cluster: &mut ServerCluster) -> Step<Vec<ServerStatus>> {
+    let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.reports());
+    let servers = cluster.await_admin(task, "the status")?;
+    let servers =
+        servers.map_err(|error| cluster.context.violate(0, TRUTH, format!("there is none: {error}")))?;
+    let health = Health::of(&servers);
+    cluster.context.note(format!("{health}: {:?}", health.problems));
+    Ok(servers)
+}

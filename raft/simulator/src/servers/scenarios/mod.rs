@@ -1,0 +1,192 @@
+//! Executes the actions of a plan, if the cluster can survive them.
+//!
+//! | file | |
+//! |---|---|
+//! | `endurance` | one machine has a lasting fault, or catches up over a slow link, while clients write |
+//! | `damage` | flipped bits and lost pages, which the servers must repair by themselves |
+//! | `directories` | directories that are emptied, damaged beyond repair, or replaced by an old copy |
+//! | `addresses` | servers that start again at other addresses |
+//! | `outage` | a minority or a new server stops, and the others must continue |
+//! | `slowness` | a slow query, and large messages on slow links |
+//! | `overload` | clients that are greedy, do not read, or vanish |
+//! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
+//! | `greed` | a greedy client opens many sessions, and a modest one still gets its reply unless its session is evicted |
+//! | `idleness` | time passes and servers change while no client sends anything |
+//! | `divergence` | a command that is not deterministic is found, and replicas are rebuilt |
+//! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
+
+mod addresses;
+pub(super) mod damage;
+pub(super) mod directories;
+pub(super) mod disaster;
+pub(super) mod divergence;
+mod endurance;
+mod greed;
+pub(super) mod health;
+mod idleness;
+mod outage;
+mod overload;
+mod slowness;
+
+use std::time::Duration;
+
+use self::{
+    addresses::{move_server, renumber},
+    damage::corrupt,
+    directories::{copy_directory, damage_directory, delete_directory, empty_directory, restore_directory},
+    disaster::{depose_leader, lose_disks, restore_backup, restore_fresh_backup},
+    divergence::{diverge, rebuild_meanwhile},
+    endurance::{catch_up, endure},
+    greed::greedy_client,
+    health::check_health,
+    idleness::{migrate, quiet},
+    outage::{cancel_replacement, change_before_outage, fail_join, outage},
+    overload::overload,
+    slowness::{large_command, slow_query},
+};
+use super::{
+    Step,
+    api::Bootstrap,
+    checks::repairs::require_no_damage,
+    clients::{Caller, OneShot},
+    cluster::ServerCluster,
+    hosts::{Host, Hosts},
+    operators::begin_operation,
+    require,
+};
+use crate::{
+    counts::Count,
+    disk,
+    plan::{Action, Fault, PowerLoss, Target},
+};
+
+/// After a power failure of all machines, they start within this time of each other.
+pub(super) const RESTART_SPREAD: Duration = Duration::from_millis(300);
+
+pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action) -> Step {
+    match action {
+        Action::Fault { target, fault, lasts } => inject(cluster, group, *target, *fault, *lasts),
+        Action::Endure { target, fault } => endure(cluster, *target, *fault),
+        Action::CatchUp => cluster.while_idle(catch_up),
+        Action::Admin { op, via, interrupt } => begin_operation(cluster, group, *op, *via, *interrupt),
+        Action::Outage { target, two, before, during, via } => {
+            cluster.heal()?;
+            let first = cluster.hosts.resolve(group, *target)?;
+            change_before_outage(cluster, group, first, before, *via)?;
+            outage(cluster, group, first, *two, during, *via)
+        }
+        Action::FailJoin { after, via } => fail_join(cluster, *after, *via),
+        Action::CancelReplace { target, via } => cancel_replacement(cluster, *target, *via),
+        Action::Renumber { rotates, informs_all, has_latecomer, again } => {
+            renumber(cluster, *rotates, *informs_all, *has_latecomer, *again)
+        }
+        Action::Migrate { via } => cluster.while_idle(|cluster| migrate(cluster, *via)),
+        Action::SlowQuery { target } => cluster.while_idle(|cluster| slow_query(cluster, group, *target)),
+        Action::Overload { target } => overload(cluster, group, *target),
+        Action::CheckHealth { impairment, target, victim } => {
+            check_health(cluster, group, *impairment, *target, *victim)
+        }
+        Action::KillAllUnderLoad { lasts } => kill_all_under_load(cluster, *lasts),
+        Action::LargeCommand => cluster.while_idle(large_command),
+        Action::GreedyClient => cluster.while_idle(greedy_client),
+        Action::Quiet { lasts, then } => cluster.while_idle(|cluster| quiet(cluster, group, *lasts, *then)),
+        Action::Corrupt(corruption) => corrupt(cluster, group, corruption),
+        Action::Disaster { target, lost, damage, after_election } => {
+            require_no_damage(cluster)?;
+            let leader = if *after_election { depose_leader(cluster)? } else { None };
+            let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
+            lose_disks(cluster, *target, &lost, *damage)
+        }
+        Action::RestoreBackup { target, is_fresh: true } => restore_fresh_backup(cluster, *target),
+        Action::RestoreBackup { target, is_fresh: false } => restore_backup(cluster, *target),
+        Action::Diverge { target, verifies, interrupt } => {
+            diverge(cluster, group, *target, *verifies, *interrupt)
+        }
+        Action::Rebuild { target } => rebuild_meanwhile(cluster, group, *target),
+        Action::Panic { bug, corrected, after } => cluster.failures.plant(
+            &mut cluster.hosts,
+            &cluster.clients,
+            group,
+            *bug,
+            corrected.map(|target| (target, *after)),
+        ),
+        Action::RestartClients => {
+            cluster.clients.start();
+            Ok(())
+        }
+        Action::Idle { lasts } => cluster.while_idle(|cluster| cluster.run_for(*lasts)),
+    }
+}
+
+fn inject(cluster: &mut ServerCluster, group: usize, target: Target, fault: Fault, lasts: Duration) -> Step {
+    let at = cluster.hosts.resolve(group, target)?;
+    match fault {
+        Fault::Crash(power) => cluster.hosts.crash(at, power, lasts),
+        Fault::CrashAll => {
+            for at in 0..cluster.hosts.len() {
+                let later = cluster.random.duration(Duration::ZERO, RESTART_SPREAD);
+                cluster.hosts.crash(at, PowerLoss::Whole, lasts + later);
+            }
+        }
+        Fault::CrashInWrite(operation) => {
+            let disk = cluster.hosts[at].machine.disk();
+            disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
+            cluster.hosts[at].downtime = Some(lasts);
+        }
+        Fault::FailSync => {
+            cluster.hosts[at].machine.disk().fail_next(disk::Operation::SyncData, disk::Fault::Broken);
+            cluster.hosts[at].downtime = Some(lasts);
+        }
+        Fault::Stop => cluster.hosts.stop(at, lasts),
+        Fault::BlockLog => {
+            let host = cluster.hosts[at].machine.host();
+            cluster.context.lock().blocked_logs.insert(host);
+        }
+        Fault::ForeignServer => {
+            cluster.await_settled()?;
+            cluster.hosts.crash(at, PowerLoss::None, Duration::ZERO);
+            cluster.hosts.start_foreign_server(at, lasts);
+            cluster.context.count(Count::ForeignServers);
+        }
+        Fault::EmptyDirectory => empty_directory(cluster, at, lasts)?,
+        Fault::DamageDirectory { choice } => damage_directory(cluster, at, choice, lasts)?,
+        Fault::DeleteDirectory => delete_directory(cluster, at, lasts)?,
+        Fault::CopyDirectory => return copy_directory(cluster, at),
+        Fault::RestoreDirectory => restore_directory(cluster, at, lasts)?,
+        Fault::OmitInitialMember(initial_member) => {
+            omit_initial_member(&mut cluster.hosts, at, initial_member)?;
+        }
+        Fault::Install { latest } => cluster.hosts.install(at, latest, lasts),
+        Fault::Move { reused } => move_server(cluster, at, reused, lasts)?,
+        lasting => cluster.hosts.add_fault(at, lasting, lasts),
+    }
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+fn kill_all_under_load(cluster: &mut ServerCluster, downtime: Duration) -> Step {
+    cluster.heal()?;
+    let position = |cluster: &ServerCluster| cluster.context.lock().groups[0].history.latest;
+    let (before, run) = (position(cluster), move |caller: &Caller| caller.append_until_error(downtime / 2));
+    let programs =
+        [(); 3].map(|()| cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), run));
+    cluster.run_until(downtime, |cluster| position(cluster) >= before + 10)?;
+    cluster.hosts.wanted().into_iter().for_each(|at| cluster.hosts.crash(at, PowerLoss::None, downtime));
+    cluster.hosts.disturb();
+    cluster.run_for(downtime)?;
+    programs.into_iter().for_each(OneShot::kill);
+    Ok(())
+}
+
+/// Gives an initial member a list in which another initial member is missing, as if an operator had made a mistake.
+fn omit_initial_member(hosts: &mut Hosts, at: usize, initial_member: u64) -> Step {
+    let initial_members = hosts.initial_members();
+    require(hosts.context.now().is_zero(), "the initial members may have run before")?;
+    let is_right = |host: &Host| host.options.bootstrap == Bootstrap::Create(initial_members.clone());
+    let is_harmless =
+        initial_members.len() >= 3 || (initial_members.len() == 2 && hosts.iter().all(is_right));
+    require(is_harmless, "two servers would each create a cluster, as they are told to")?;
+    let list = (1..).zip(&initial_members).filter(|(number, _)| *number != initial_member);
+    hosts[at].options.bootstrap = Bootstrap::Create(list.map(|(_, address)| address.clone()).collect());
+    Ok(())
+}

@@ -1,0 +1,223 @@
+//! Outages that the guide promises to survive. Nothing else fails meanwhile, so all clients must be served.
+
+use std::time::Duration;
+
+use crate::{
+    plan::{AdminOp, Fault, PowerLoss, Target, Via},
+    servers::{
+        Abort, Step,
+        api::Bootstrap,
+        cluster::ServerCluster,
+        hosts::Hosts,
+        operators::{Goal, begin_operation},
+        require,
+        shared::ProbeKind,
+    },
+};
+
+/// The time after which the servers must know that another one is down.
+const DETECTION: Duration = Duration::from_secs(4);
+
+/// How long an operation during an outage runs before the clients are probed. It may be unable to finish.
+const OPERATION_WAIT: Duration = Duration::from_secs(5);
+
+/// The time in which an operation must be refused, including the time for asking the servers that are down.
+const REFUSAL_MAX: Duration = Duration::from_secs(30);
+
+/// The time in which a server must join. It must end before a failed join times out, which would hide a wait for that.
+const JOIN_MAX: Duration = Duration::from_secs(20);
+
+/// Lets the clients connect to the server that will stop, and completes some operations.
+pub(super) fn change_before_outage(
+    cluster: &mut ServerCluster,
+    group: usize,
+    first: usize,
+    ops: &[AdminOp],
+    via: Via,
+) -> Step {
+    cluster.probe(ProbeKind::Connect(first), vec![0])?;
+    complete_operations(cluster, group, ops, via)
+}
+
+/// Executes operations one after another.
+pub(super) fn complete_operations(
+    cluster: &mut ServerCluster,
+    group: usize,
+    ops: &[AdminOp],
+    via: Via,
+) -> Step {
+    for op in ops {
+        match begin_operation(cluster, group, *op, via, Duration::ZERO) {
+            Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
+            begun => begun?,
+        }
+        cluster.expect(|cluster| cluster.operators.unfinished())?;
+        // Nothing tells an operator when these are done.
+        if matches!(op, AdminOp::Join | AdminOp::JoinLearner | AdminOp::CreateGroup) {
+            cluster.heal()?;
+        }
+    }
+    Ok(())
+}
+
+/// Stops a minority of the voters, and often all read replicas, and checks that the others continue.
+pub(super) fn outage(
+    cluster: &mut ServerCluster,
+    group: usize,
+    first: usize,
+    two: bool,
+    during: &[AdminOp],
+    via: Via,
+) -> Step {
+    let mut servers = cluster.hosts.voters();
+    require(servers.len() >= 3, "the cluster has too few servers")?;
+    let count = if two && servers.len() >= 5 { 2 } else { 1 };
+    servers.sort_by_key(|at| *at != first);
+    let learners = if cluster.random.per_mille(700) { cluster.hosts.learners() } else { Vec::new() };
+    let stopped = &[&servers[..count], &learners].concat();
+    for at in stopped {
+        let power = if cluster.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
+        cluster.hosts.keep_down(*at, power);
+    }
+    cluster.run_for(if during.is_empty() { Duration::from_secs(1) } else { DETECTION })?;
+    let groups = cluster.hosts.groups_with_majority(stopped);
+    let is_complete = groups == cluster.context.wanted_groups();
+    if !during.is_empty() {
+        operate_during_outage(cluster, group, during, via, &servers[count..])?;
+    }
+    check_service(cluster, &groups)?;
+    if is_complete && count == 1 && cluster.operators.is_removing(servers[0]) {
+        cluster.expect(|cluster| cluster.operators.unfinished())?;
+    }
+    for at in stopped {
+        cluster.hosts[*at].start_at = Some(cluster.now());
+    }
+    Ok(())
+}
+
+/// Begins operations while only these servers are running. One must be refused if together they would stop the cluster.
+fn operate_during_outage(
+    cluster: &mut ServerCluster,
+    group: usize,
+    ops: &[AdminOp],
+    via: Via,
+    running: &[usize],
+) -> Step {
+    let (servers, refusals) = (cluster.hosts.voters().len(), cluster.operators.refusals);
+    for op in ops {
+        match begin_operation(cluster, group, *op, via, Duration::ZERO) {
+            Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
+            begun => begun?,
+        }
+    }
+    let stays = |at: &&usize| !cluster.operators.is_removing(**at);
+    let (staying, running_after) =
+        (cluster.hosts.voters().iter().filter(stays).count(), running.iter().filter(stays).count());
+    let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
+        && running_after < running.len()
+        && 2 * running_after <= staying;
+    if takes_majority && !cluster.run_until(REFUSAL_MAX, |cluster| cluster.operators.refusals > refusals)? {
+        let message =
+            format!("none of {ops:?} is refused, although only {} of {servers} servers run", running.len());
+        return Err(cluster.context.violate(0, "refusal of an unsafe removal", message));
+    }
+    cluster.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
+}
+
+/// Lets a new server vanish while it joins, and checks that nothing waits for it.
+pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) -> Step {
+    cluster.heal()?;
+    let (is_alone, groups) = (cluster.hosts.voters().len() == 1, &cluster.context.plan.groups);
+    let grows =
+        cluster.context.wanted_groups().into_iter().skip(1).any(|group| groups[group - 1].voters.is_empty());
+    require(grows || !is_alone, "a second server would be a voter at once, and then both are needed")?;
+    let joiner = set_up_joiner(&mut cluster.hosts)?;
+    // Its program is slow to start the named groups.
+    cluster.context.lock().without_groups = (is_alone || cluster.random.per_mille(300)).then_some(joiner);
+    // It needs some time to catch up over slow links.
+    cluster.hosts.add_fault(joiner, Fault::SlowLinks, Duration::from_secs(10));
+    cluster.hosts.disturb();
+    cluster.expect(|cluster| {
+        cluster.hosts[joiner].status().is_none().then(|| "a new server has not started".to_owned())
+    })?;
+    let node = cluster.hosts[joiner].status().map(|status| status.node);
+    if after.is_zero() {
+        cluster.run_until(DETECTION, |cluster| cluster.hosts.statuses().any(|status| status.is_changing))?;
+    }
+    // Without its groups, it must stay a learner however long it runs.
+    cluster.run_for(if is_alone { after + DETECTION } else { after })?;
+    cluster.hosts.keep_down(joiner, PowerLoss::Whole);
+    cluster.context.lock().without_groups = None;
+    cluster.hosts.end_network_faults();
+    cluster.run_for(Duration::from_secs(1))?;
+    check_service(cluster, &cluster.context.wanted_groups())?;
+    if let Ok(next) = set_up_joiner(&mut cluster.hosts)
+        && !cluster.run_until(JOIN_MAX, |cluster| cluster.hosts[next].is_established)?
+    {
+        let message =
+            format!("m{} has not joined in {JOIN_MAX:?}, after m{} has vanished", next + 1, joiner + 1);
+        return Err(cluster.context.violate(0, "independence of joins", message));
+    }
+    let is_voter = |cluster: &ServerCluster| {
+        cluster.hosts.statuses().any(|status| node.is_some_and(|node| status.voters.contains(&node)))
+    };
+    if is_voter(cluster) || cluster.random.per_mille(700) {
+        cluster.operators.begin_job(&mut cluster.hosts, 0, Goal::Remove(joiner), via, Duration::ZERO, false);
+        cluster.expect(|cluster| cluster.operators.unfinished())?;
+    } else {
+        cluster.expect(|cluster| {
+            let is_listed = cluster
+                .hosts
+                .statuses()
+                .any(|status| node.is_some_and(|node| status.addresses.contains_key(&node)));
+            is_listed.then(|| "the join of the server that vanished has not timed out".to_owned())
+        })?;
+        cluster.operators.retire(&mut cluster.hosts, joiner);
+    }
+    Ok(())
+}
+
+/// Begins to replace a server by one that cannot catch up, and removes that one. The old server must remain a member.
+pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, via: Via) -> Step {
+    cluster.heal()?;
+    let old = cluster.hosts.resolve(0, target)?;
+    let (address, status) = (cluster.hosts[old].address(), cluster.hosts[old].status());
+    let mut groups = status.iter().flat_map(|status| &status.groups);
+    let has_replica =
+        groups.any(|group| group.servers.contains(&address) || group.learners.contains(&address));
+    require(has_replica, "without a named group, the new server would catch up at once")?;
+    let goal =
+        cluster.operators.prepare_replacement(&mut cluster.hosts, 0, Target::Machine(old as u64 + 1))?;
+    let Goal::Replace { new, .. } = goal else { return Ok(()) };
+    cluster.context.lock().without_groups = Some(new);
+    cluster.hosts.disturb();
+    cluster.operators.begin_job(&mut cluster.hosts, 0, goal, via, Duration::ZERO, false);
+    cluster.expect(|cluster| {
+        cluster.hosts[new].status().is_none().then(|| "a new server has not started".to_owned())
+    })?;
+    let wait = cluster.random.duration(Duration::ZERO, DETECTION);
+    cluster.run_for(wait)?;
+    cluster.operators.abandon(|_| true);
+    cluster.operators.begin_job(&mut cluster.hosts, 0, Goal::Remove(new), via, Duration::ZERO, false);
+    cluster.heal()?;
+    cluster.context.lock().without_groups = None;
+    Ok(())
+}
+
+/// Starts a new server with `join`, and with the same program as the others.
+fn set_up_joiner(hosts: &mut Hosts) -> Step<usize> {
+    let is_latest = hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
+    let at = hosts.set_up(Bootstrap::Join(hosts.contact_addresses()))?;
+    hosts[at].options.is_latest = is_latest;
+    Ok(at)
+}
+
+/// Checks that these groups answer all kinds of requests, and that their timers run.
+pub(super) fn check_service(cluster: &mut ServerCluster, groups: &[usize]) -> Step {
+    let mut groups = groups.to_vec();
+    groups.retain(|group| cluster.context.wanted_groups().contains(group));
+    cluster.while_idle(|cluster| {
+        cluster.probe(ProbeKind::Requests, groups.clone())?;
+        cluster.probe(ProbeKind::Lease, groups)
+    })
+}

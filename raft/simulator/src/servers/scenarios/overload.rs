@@ -1,0 +1,141 @@
+//! Clients that ask for far more than the cluster can do must cause no election, and must not starve a modest client.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use quorate::{
+    Consistency, GroupId, TcpOptions,
+    internals::{Load, RawClient},
+    transport::tcp::Role,
+};
+
+use crate::{
+    os,
+    plan::Target,
+    servers::{
+        Step,
+        api::{self, Request},
+        checks::liveness::PROGRESS,
+        cluster::ServerCluster,
+        hosts::Hosts,
+        ledger::Command,
+        require,
+        shared::ProbeKind,
+    },
+};
+
+/// The number of requests that each hostile client sends at once.
+const BURST: usize = 200;
+
+/// The time that each of them takes. So one burst is several election timeouts of work.
+const COST: Duration = Duration::from_millis(20);
+
+/// The size of a large reply. It is more than a connection may hold if the budget is used up.
+const REPLY_BYTES: usize = 24_000;
+
+/// The time in which the modest client must complete six requests. Behind the bursts, each could take longer.
+const MODEST_LIMIT: Duration = Duration::from_secs(12);
+
+/// What a hostile client does after each burst.
+#[derive(Clone, Copy)]
+enum Behavior {
+    Greedy,
+    NotReading,
+    Vanishing,
+}
+
+struct HostileClient {
+    address: String,
+    options: TcpOptions,
+    group: GroupId,
+    load: Load,
+    command: Bytes,
+    behavior: Behavior,
+}
+
+/// Sends the load for a group to one server, which may have to forward it.
+pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
+    cluster.heal()?;
+    let id = cluster.context.lock().groups[group].id.filter(|_| group > 0);
+    let group = if id.is_some() && cluster.context.wanted_groups().contains(&group) { group } else { 0 };
+    cluster.probe(ProbeKind::Call, vec![group])?;
+    // An election that the last fault has caused must be over.
+    cluster.run_for(Duration::from_secs(1))?;
+    let (before, at) = (leadership(&cluster.hosts, group), cluster.hosts.resolve(group, target)?);
+    cluster.run_for(Duration::from_secs(1))?;
+    require(before.1.is_some() && before == leadership(&cluster.hosts, group), "the leadership is changing")?;
+
+    let process = cluster.operators.machine.start_process("hostile clients");
+    for behavior in [Behavior::Greedy, Behavior::Greedy, Behavior::NotReading, Behavior::Vanishing] {
+        let command = Command::Costly([0, REPLY_BYTES][cluster.random.index(2)], COST);
+        let client = HostileClient {
+            address: cluster.hosts[at].address(),
+            options: TcpOptions {
+                secret: api::secret(&cluster.context.plan, Role::Client),
+                ..TcpOptions::default()
+            },
+            group: id.filter(|_| group > 0).unwrap_or(GroupId::MAIN),
+            load: [Load::Command, Load::Query, Load::Watch][cluster.random.index(3)],
+            command: quorate::typed::encode(&command).unwrap_or_default(),
+            behavior,
+        };
+        drop(process.spawn("hostile client", move || client.run()));
+    }
+    cluster.run_for(Duration::from_secs(1))?;
+    let begin = cluster.now();
+    cluster.run_one_shot(group, "a modest client", |caller| {
+        let both = || {
+            caller.send(Request::Call(Command::Append(caller.next_number())))?;
+            caller.send(Request::Query(Consistency::Linearizable, Command::Get))
+        };
+        both().and_then(|_| both()).and_then(|_| both())
+    })?;
+    let took = cluster.now().saturating_sub(begin);
+    cluster.run_for(Duration::from_secs(1))?;
+    process.kill();
+    let after = leadership(&cluster.hosts, group);
+    if after != before {
+        let message = format!("the terms and the leader were {before:?}, and are {after:?}");
+        return Err(cluster.context.violate(group, "no election because of clients", message));
+    }
+    if took > MODEST_LIMIT {
+        return Err(cluster.context.violate(
+            group,
+            PROGRESS,
+            format!("a modest client has needed {took:?} under overload"),
+        ));
+    }
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Returns the latest term of the main group, and the host that leads `group`.
+fn leadership(hosts: &Hosts, group: usize) -> (Option<u64>, Option<usize>) {
+    (hosts.statuses().map(|status| status.term).max(), hosts.leader_of(group))
+}
+
+impl HostileClient {
+    /// Connects again whenever a connection has ended, until the process is killed.
+    fn run(&self) {
+        loop {
+            let _closed = self.use_connection();
+            os::sleep(Duration::from_millis(500));
+        }
+    }
+
+    fn use_connection(&self) -> io::Result<()> {
+        let mut connection = RawClient::connect(&self.address, &self.options, MODEST_LIMIT)?;
+        connection.send_load(self.group, self.load, &self.command, BURST)?;
+        loop {
+            let more = match self.behavior {
+                Behavior::Greedy => connection.receive_load().map(|_| 1)?,
+                Behavior::NotReading => {
+                    os::sleep(Duration::from_secs(1));
+                    BURST
+                }
+                Behavior::Vanishing => return connection.receive_load().map(drop),
+            };
+            connection.send_load(self.group, self.load, &self.command, more)?;
+        }
+    }
+}

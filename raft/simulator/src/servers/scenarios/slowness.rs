@@ -1,0 +1,93 @@
+//! A slow state machine or a slow link must not be taken for a dead server. Nothing else fails meanwhile.
+
+use std::time::Duration;
+
+use quorate::Consistency;
+
+use super::outage::{check_service, complete_operations};
+use crate::{
+    plan::{AdminOp, Fault, Target, Via},
+    servers::{
+        Step,
+        api::Request,
+        cluster::ServerCluster,
+        injector::UNTIL_ENDED,
+        ledger::Command,
+        load::{self, Blob, SLOW},
+        operators::Goal,
+        shared::ProbeKind,
+    },
+};
+
+/// A command of this size needs more than [`SLOW`] on a slow link.
+const LARGE_BYTES: usize = 250_000;
+
+/// Blocks a state machine with a query, and checks that the other servers continue. Or runs the query in the
+/// background, and checks that all servers continue.
+pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Target) -> Step {
+    cluster.heal()?;
+    let at = cluster.hosts.resolve(group, target)?;
+    let address = cluster.hosts[at].address();
+    let has_replica = cluster
+        .hosts
+        .statuses()
+        .all(|status| status.group(group).is_some_and(|overview| overview.servers.contains(&address)));
+    let group = if has_replica { group } else { 0 };
+    cluster.probe(ProbeKind::Connect(at), vec![group])?;
+    load::hold_queries();
+    let blocked = cluster.random.per_mille(500).then_some(at);
+    let command = if blocked.is_some() { Command::SlowGet } else { Command::BackgroundGet };
+    let query = Request::Query(Consistency::Local, command);
+    let program = cluster.clients.start_one_shot(group, vec![address], |caller| caller.send(query));
+    cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+    cluster.run_for(SLOW)?;
+    if blocked.is_none() || cluster.hosts.voters().len() >= 3 {
+        // Other groups may share the thread that is blocked.
+        let groups = cluster.hosts.groups_with_majority(blocked.as_slice());
+        cluster.context.lock().blocked = blocked;
+        cluster.probe(ProbeKind::Call, groups.clone())?;
+        check_service(cluster, &groups)?;
+        cluster.context.lock().blocked = None;
+    }
+    let runs = load::query_runs();
+    load::release_queries();
+    if runs > 1 {
+        return Err(cluster.context.violate(
+            group,
+            "one run of a slow query",
+            format!("it has begun {runs} times"),
+        ));
+    }
+    cluster.await_one_shot(program, "a slow query")?;
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Sends a large command and takes a backup over slow links. Then lets a server join, and makes the state small again.
+pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
+    cluster.heal()?;
+    for at in cluster.hosts.wanted() {
+        cluster.hosts.add_fault(at, Fault::SlowClientLinks, UNTIL_ENDED);
+    }
+    // Without pre-vote, a follower that waits this long for an entry disrupts the leader (thesis §9.6).
+    if cluster.hosts.voters().len() >= 3 && cluster.context.plan.nodes.pre_vote {
+        let follower = cluster.hosts.resolve(0, Target::Follower)?;
+        cluster.hosts.add_fault(follower, Fault::SlowLinks, UNTIL_ENDED);
+    }
+    store(cluster, LARGE_BYTES)?;
+    cluster.converge()?;
+    cluster.operators.begin_job(&mut cluster.hosts, 0, Goal::Backup, Via::Admin, Duration::ZERO, true);
+    cluster.expect(|cluster| cluster.operators.unfinished())?;
+    cluster.hosts.end_network_faults();
+    complete_operations(cluster, 0, &[AdminOp::Join], Via::Admin)?;
+    store(cluster, 0)?;
+    Ok(())
+}
+
+pub(super) fn store(cluster: &mut ServerCluster, bytes: usize) -> Step {
+    let what = format!("a command of {bytes} bytes");
+    cluster.run_one_shot(0, &what, move |caller| {
+        caller.send(Request::Call(Command::Store(caller.next_number(), Blob::new(bytes))))
+    })?;
+    Ok(())
+}
