@@ -56,7 +56,8 @@ pub(crate) trait AdminBackend: Send + Sync {
 
     fn find_group(&self, name: &str) -> Result<GroupId, OperationError>;
 
-    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError>;
+    /// Executes an operation. A server that gets the same `id` from several others executes it only once.
+    fn execute(&self, id: u64, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError>;
 }
 
 /// What an operation waits for at the moment, for [`OperationError::InProgress`].
@@ -145,7 +146,7 @@ impl Operations {
         request: impl FnOnce(&dyn AdminBackend) -> Result<AdminRequest, OperationError> + Send + 'static,
     ) -> Operation {
         let backend = Arc::clone(&self.0);
-        spawn(move |obstacle| backend.execute(request(&*backend)?, obstacle))
+        spawn(move |obstacle| backend.execute(crate::env::random_u64(), request(&*backend)?, obstacle))
     }
 }
 

@@ -48,7 +48,8 @@ impl RemoteOperations {
             return refusal;
         }
         let cluster = Arc::clone(cluster);
-        let begin = || (spawn_operation(move |obstacle| cluster.execute(request, obstacle)), Instant::now());
+        let begin =
+            || (spawn_operation(move |obstacle| cluster.execute(id, request, obstacle)), Instant::now());
         let (operation, asked) = operations.entry(id).or_insert_with(begin);
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {

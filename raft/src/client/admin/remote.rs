@@ -7,7 +7,7 @@ use crate::{
         connection::{ConnectionPool, Preference, Router, Target},
         operation::{AdminBackend, Obstacle, OperationError, refused},
     },
-    env::{self, Instant, sync::Mutex, thread},
+    env::{Instant, sync::Mutex, thread},
     group::GroupId,
     protocol::{AdminRequest, Reason, Request, Response},
     runtime::{Outcome, RefusalReason},
@@ -100,8 +100,8 @@ impl AdminBackend for RemoteAdmin {
         }
     }
 
-    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
-        let request = Request::Admin { id: env::random_u64(), request };
+    fn execute(&self, id: u64, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
+        let request = Request::Admin { id, request };
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         let mut response = self.request(&request)?;
         while let Response::InProgress(text) = response {

@@ -39,7 +39,7 @@ impl AdminBackend for Cluster {
         self.group_named(name).map_or_else(|| refused(format!("there is no group {name}")), Ok)
     }
 
-    fn execute(&self, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
+    fn execute(&self, id: u64, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
         // A server that was started a moment ago has not applied the end of its log yet. A rebuild must not wait for
         // that, because it may be what the main group's replica needs to continue.
         if !matches!(request, AdminRequest::Rebuild { .. }) {
@@ -59,7 +59,7 @@ impl AdminBackend for Cluster {
             AdminRequest::Resume(group) => self.resume(group, obstacle),
             AdminRequest::BalanceLeaders => self.balance_leaders(),
             AdminRequest::Rebuild { group, server, from } => {
-                self.rebuild(group, NodeId(server), NodeId(from), obstacle)
+                self.rebuild(id, group, NodeId(server), NodeId(from), obstacle)
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::{
     client::{Download, Obstacle, OperationError, refused},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, NodeId},
-    env::{self, Instant},
+    env::Instant,
     group::{GroupId, server_of},
     protocol::{AdminRequest, GroupRequest, Request, Response},
     replica::Replica,
@@ -28,6 +28,7 @@ impl Cluster {
     /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
     pub(crate) fn rebuild(
         &self,
+        id: u64,
         group: GroupId,
         server: NodeId,
         from: NodeId,
@@ -42,7 +43,7 @@ impl Cluster {
             return self.rebuild_replica(group, from, obstacle);
         }
         let request = AdminRequest::Rebuild { group, server: server.0, from: from.0 };
-        let (request, mut answered) = (Request::Admin { id: env::random_u64(), request }, Instant::now());
+        let (request, mut answered) = (Request::Admin { id, request }, Instant::now());
         self.retry(OPERATION_TIMEOUT, |_| {
             match block_on(self.call(server, &request, PROBE_TIMEOUT)) {
                 Some(Response::Done) => return Some(Ok(())),
