@@ -4,6 +4,7 @@
 //! makes sense to wait and try again.
 
 use std::{
+    error::Error,
     io::{self, ErrorKind},
     time::Duration,
 };
@@ -20,7 +21,9 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
         error.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge | ErrorKind::OutOfMemory
     );
-    is_full || is_out_of_descriptors(error)
+    // `ErrorKind` has no name for a lack of descriptors, so an error that adds the file's name has it only as its source.
+    let cause = error.source().and_then(<dyn Error>::downcast_ref);
+    is_full || is_out_of_descriptors(error) || cause.is_some_and(is_shortage)
 }
 
 /// Makes a call without which the thread cannot continue. During a shortage, tries again for up to 10 s.

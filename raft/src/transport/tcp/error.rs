@@ -47,8 +47,8 @@ pub enum TcpError {
     )]
     NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.
-    #[error("cannot read the peers' incarnations in {}: {source}; restore the file, or delete it if no peer has lost its \
-             data", path.display())]
+    #[error("cannot read the peers' incarnations in {}: {source}; if the file is damaged, restore it, or delete it if \
+             no peer has lost its data", path.display())]
     Incarnations {
         /// The file.
         path: PathBuf,

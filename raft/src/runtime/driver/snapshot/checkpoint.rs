@@ -22,6 +22,7 @@ use crate::{
     },
     runtime::error::StartError,
     state_machine::{ApplyError, Commit, StateError, StateMachine},
+    util::resource_errors::wait_out,
 };
 
 /// The first bytes of every checkpoint marker.
@@ -92,7 +93,7 @@ pub(crate) fn recover_checkpoint(
     let Some(Snapshot { last, data, .. }) = snapshot.filter(|snapshot| snapshot.last.index > *applied) else {
         return Ok(contains);
     };
-    state_machine.restore(&mut *data.open().map_err(StorageError::Io)?)?;
+    state_machine.restore(&mut *wait_out(|| data.open()).map_err(StorageError::Io)?)?;
     *applied = last.index;
     if !state_machine.is_durable() {
         return Ok(contains);
@@ -116,8 +117,9 @@ fn recover(
         contains.ok_or_else(|| StateError::new("its metadata were not written by this library"))?;
     let kept_last = kept.map(|kept| kept.last).unwrap_or_default();
     if contains.index < kept_last.index {
-        let has_checkpoint_marker =
-            kept.map_or(Ok(false), |kept| is_checkpoint_marker(&kept.data)).map_err(StorageError::Io)?;
+        let has_checkpoint_marker = kept
+            .map_or(Ok(false), |kept| wait_out(|| is_checkpoint_marker(&kept.data)))
+            .map_err(StorageError::Io)?;
         // If there is a real snapshot, the state machine can be restored from it.
         return if has_checkpoint_marker {
             Err(StartError::StateLost { contains: contains.index, log: kept_last.index })
