@@ -28,13 +28,13 @@ pub(crate) struct ApplyStall {
 }
 
 impl Driver {
-    /// Transfers leadership if a state on disk hangs. It has a thread of its own, so the heartbeats go on. No other
+    /// Transfers leadership if the state machine hangs on a thread of its own, while the heartbeats go on. No other
     /// node would start an election, although this one can answer no client.
     pub(super) fn tick_apply_stall(&mut self) {
         let (now, reached) = (self.counters.ticks, self.reached.load(Ordering::Relaxed));
         let has_work = reached < self.handed_out.index.0 || self.unanswered.queries > 0;
         // A state machine that has failed does not hang, and its server finds a successor that has not failed.
-        if !self.is_durable || self.failure.is_some() || !has_work || self.raw.role() != StateRole::Leader {
+        if self.failure.is_some() || !has_work || self.raw.role() != StateRole::Leader {
             self.apply_stall = None;
             return;
         }

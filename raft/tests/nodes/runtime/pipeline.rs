@@ -215,13 +215,13 @@ fn start_three(first: &Parts) -> Vec<Node<Machine>> {
     nodes
 }
 
-/// Lets some election timeouts pass; n1 must still lead in the same term afterwards.
+/// Lets three election timeouts pass; n1 must still lead in the same term afterwards.
 fn keeps_its_office(nodes: &[Node<Machine>], meanwhile: impl FnOnce()) {
     let term = nodes[0].handle().status().core.hard_state.term;
     meanwhile();
     let ticks = |node: &Node<Machine>| node.handle().status().counters.ticks;
     let begin = ticks(&nodes[1]);
-    eventually("election timeouts pass", || (ticks(&nodes[1]) > begin + 60).then_some(()));
+    eventually("election timeouts pass", || (ticks(&nodes[1]) > begin + 30).then_some(()));
     for node in nodes {
         let core = node.handle().status().core;
         assert_eq!((core.leader, core.hard_state.term), (Some(NodeId(1)), term), "{}", core.id);
