@@ -115,7 +115,7 @@ impl Driver {
 
     /// Handles a snapshot that could not be made or saved.
     pub(super) fn on_snapshot_failed(&mut self, error: &dyn Display) {
-        self.compaction.on_ended();
+        self.compaction.on_failed(self.election_ticks());
         self.counters.snapshots_failed += 1;
         // A state that has failed has no snapshots, and that is a condition of its own.
         if self.failure.is_none() {

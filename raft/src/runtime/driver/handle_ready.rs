@@ -110,6 +110,7 @@ impl Driver {
     fn schedule_write(&mut self, mut ready: Box<Ready>, outbox: &mut Vec<Envelope>) {
         if let Some(snapshot) = &ready.snapshot {
             self.compaction.on_snapshot_from_leader(snapshot.last.index);
+            self.on_snapshot_succeeded();
         }
         let must_sync = ready.must_sync;
         self.pending_writes.push(ready.number, must_sync);

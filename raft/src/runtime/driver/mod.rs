@@ -303,7 +303,7 @@ impl Driver {
         self.tick_apply_stall();
         self.tick_congestion();
         self.tick_log_time();
-        if self.compaction.is_discard_due() {
+        if self.compaction.on_tick() {
             self.begin_snapshot_if_due();
         }
         self.copies.on_tick();

@@ -20,6 +20,7 @@ impl Driver {
             || self.applied != self.handed_out.index
             || self.pause.is_some()
             || (self.compaction.is_discard_due() && self.failure.is_none())
+            || self.compaction.awaits_retry()
             || self.snapshot_task.is_some()
             || self.compaction.is_in_progress();
         !is_awaited

@@ -20,6 +20,9 @@ use crate::{
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
+/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each failure.
+const RETRY_TIMEOUTS: u64 = 10;
+
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
 pub(crate) struct Compaction {
     after_bytes: u64,
@@ -38,6 +41,10 @@ pub(crate) struct Compaction {
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     is_urgent: bool,
+    /// How many snapshots in a row have failed.
+    failures: u32,
+    /// The number of ticks until a snapshot that has failed is tried again.
+    retry_in: Option<u64>,
     /// The entries up to here must leave the log, because no node may apply them again.
     pub(super) discarded: LogIndex,
     saver: SharedSaver,
@@ -70,6 +77,8 @@ impl Compaction {
             kept,
             is_in_progress: false,
             is_urgent: false,
+            failures: 0,
+            retry_in: None,
             discarded: LogIndex::ZERO,
             saver: Arc::new(Mutex::new(saver)),
         };
@@ -106,7 +115,7 @@ impl Compaction {
 
     /// Handles a snapshot from the leader, which replaces the log up to `last`.
     pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
-        self.kept = last;
+        (self.kept, self.failures, self.retry_in) = (last, 0, None);
         self.cuts.clear();
         self.cuts.push_back(Cut { index: last, handed_out_bytes: self.handed_out_bytes });
     }
@@ -253,6 +262,26 @@ impl Compaction {
         self.is_in_progress = false;
     }
 
+    /// Records that the current snapshot has failed. It is tried again even if the log does not grow.
+    pub(crate) fn on_failed(&mut self, election_ticks: u64) {
+        self.on_ended();
+        self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
+        self.failures += 1;
+    }
+
+    /// Returns whether a snapshot that has failed is still to be tried again.
+    pub(crate) fn awaits_retry(&self) -> bool {
+        self.retry_in.is_some()
+    }
+
+    /// Counts a tick. Returns whether a snapshot may be due although the log has not grown.
+    pub(crate) fn on_tick(&mut self) -> bool {
+        self.retry_in = self.retry_in.map(|ticks| ticks.saturating_sub(1));
+        let is_retry_due = self.retry_in.take_if(|ticks| *ticks == 0).is_some();
+        self.is_urgent |= is_retry_due;
+        is_retry_due || self.is_discard_due()
+    }
+
     /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have
     /// replaced that meanwhile.
     pub(crate) fn is_news(&self, last: LogIndex) -> bool {
@@ -263,6 +292,7 @@ impl Compaction {
     pub(crate) fn on_kept(&mut self, last: LogIndex) {
         // A newer snapshot from the leader may have arrived while the writer installed this one.
         self.kept = self.kept.max(last);
+        (self.failures, self.retry_in) = (0, None);
     }
 }
 

@@ -350,7 +350,7 @@ fn a_node_starts_again_from_its_snapshot() {
 }
 
 #[test]
-fn a_snapshot_that_panics_is_counted_and_the_next_is_made() {
+fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() {
     let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
     let fail: SnapshotWriter = Box::new(|_| panic!("no memory"));
     assert!(cluster.node(1).take_snapshot_task().is_none());
@@ -363,10 +363,9 @@ fn a_snapshot_that_panics_is_counted_and_the_next_is_made() {
     let request = cluster.node(1).compaction.request(EntryId::new(1, 3), membership);
     cluster.nodes[0].keep(SnapshotTask::new(request, fail).run());
     assert_eq!(cluster.node(1).counters.snapshots_failed, 1);
-    for _ in 0..4 {
-        cluster.propose(1, "x").on_done(drop);
-        cluster.settle();
-    }
+    cluster.tick(99);
+    assert!(cluster.node(1).take_snapshot_task().is_none());
+    cluster.tick(1);
     assert!(cluster.nodes[0].make_snapshot());
     assert_eq!(cluster.node(1).counters.snapshots_made, 1);
 }
