@@ -1,7 +1,7 @@
 //! The runtime: runs a node with threads, channels and a clock.
 //!
 //! A [`Node`] consists of a [`RawNode`](crate::RawNode) and a **main loop**. The loop receives messages from peers,
-//! requests from clients, reports and ticks through channels. In [each turn](main_loop::MainLoop::turn), it processes
+//! requests from clients, reports and ticks through channels. In each turn, it processes
 //! what has arrived, and then does what the `RawNode` asks for. The loop has no thread of its own. A few [`Workers`]
 //! run the loops of all nodes of a process, each one when something has arrived for it.
 //!
@@ -29,8 +29,8 @@
 //! storage that does [not wait for a device](crate::StorageWriter::waits_for_device), and it calls the state machine
 //! unless that has [its own thread](ApplyOn::OwnThread).
 //!
-//! A [`Driver`](driver::Driver) makes all decisions. It uses no threads, channels or clocks. A
-//! [`Writer`](driver::writer::Writer) and an [`Applier`](driver::applier::Applier) execute its jobs, on any thread.
+//! A `Driver` makes all decisions. It uses no threads, channels or clocks. A
+//! `Writer` and an `Applier` execute its jobs, on any thread.
 //!
 //! Only the applier and the [`Handle`] know the type of the state machine. The loop passes clients and queries on
 //! without looking at them. So the loop is compiled once, with the library, and not again for each state machine.

@@ -42,6 +42,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_lack_of_descriptors_is_found_behind_the_name_of_a_file() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("cannot open a file")]
+        struct Named(#[source] io::Error);
+        let named = |number: rustix::io::Errno| io::Error::other(Named(number.into()));
+        assert!(is_shortage(&named(rustix::io::Errno::MFILE)));
+        assert!(!is_shortage(&named(rustix::io::Errno::IO)));
+    }
+
+    #[test]
     fn a_shortage_is_waited_out_and_a_failure_is_told_at_once() {
         let mut errors = vec![rustix::io::Errno::MFILE, rustix::io::Errno::NOMEM];
         assert!(wait_out(|| errors.pop().map_or(Ok(()), |error| Err(error.into()))).is_ok());

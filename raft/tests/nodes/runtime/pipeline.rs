@@ -298,6 +298,16 @@ fn a_state_machine_that_is_slow_keeps_no_heartbeat_waiting() {
 }
 
 #[test]
+fn a_leader_whose_state_machine_hangs_hands_over() {
+    let first = Parts::new(NodeId(1));
+    let nodes = start_three(&first);
+    first.machine.gate.close();
+    let _ticket = nodes[0].handle().propose("x");
+    eventually("another node leads", || nodes[1..].iter().any(|node| leads(&node.handle())).then_some(()));
+    first.machine.gate.open();
+}
+
+#[test]
 fn a_state_machine_that_falls_behind_is_handed_no_more_than_is_allowed() {
     let mut parts = Parts::new(NodeId(1));
     parts.config.max_applying_bytes = 1;
