@@ -305,7 +305,7 @@ impl Drawing<'_> {
     fn move_replicas(&mut self) {
         // A move takes some round trips, and perhaps an election. The next one often begins just before its end is
         // recorded, especially if the leader of the main group is slow to hear of that.
-        let (moves, mut at) = (self.pick(&[4, 10]), self.at / 3);
+        let (moves, mut at) = (self.pick(&[4, 10]), self.random.duration(Duration::ZERO, self.at / 2));
         let mut usual = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
         let group = std::mem::take(&mut self.group);
         if self.random.per_mille(700) {
