@@ -1,10 +1,15 @@
 //! The crash test as a program, which also runs each of its servers. See the library for a description.
 #![expect(clippy::print_stdout, reason = "this program prints a report")]
 
-use std::{env, path::Path, process::ExitCode};
+use std::{alloc::System, env, path::Path, process::ExitCode};
 
 use clap::Parser as _;
 use crash::{CommandLine, Report, server, soak};
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+/// Lets a server tell the soak test the size of its heap.
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 fn main() -> ExitCode {
     let program = env::current_exe().unwrap_or_else(|_| "crash-test".into());

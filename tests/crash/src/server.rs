@@ -23,6 +23,7 @@ use quorate::{
     runtime::StopReason,
     server::GroupError,
 };
+use stats_alloc::INSTRUMENTED_SYSTEM;
 
 use crate::{placement::name_of, registers::Registers};
 
@@ -171,9 +172,16 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
         Some(("panic", message)) => println!("{}", panic_in_read(server, message.to_owned())),
         Some(("values", group)) => println!("{}", values(server, groups, group.parse().unwrap_or_default())),
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
+        None if request == "heap" => println!("{}", heap_bytes()),
         None if request == "role" => println!("{}", server.status().core.role),
         _ => println!("what is {request}?"),
     }
+}
+
+/// Returns how many bytes are allocated, if [`INSTRUMENTED_SYSTEM`] is the allocator.
+fn heap_bytes() -> usize {
+    let stats = INSTRUMENTED_SYSTEM.stats();
+    stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)
 }
 
 fn start_group(server: &Server<Registers>, name: &str) -> String {

@@ -1,5 +1,8 @@
 //! Runs three servers for a long time while clients and groups come and go, and checks that their memory, file
-//! descriptors, threads and disk usage stay level. It reads these from `/proc`, so it needs Linux.
+//! descriptors, threads and disk usage stay level. It reads `/proc`, so it needs Linux.
+//!
+//! Memory means the bytes that are allocated. The resident size also has the free memory of the allocator, which grows
+//! for hours while threads come and go.
 //!
 //! In each **round**, a group is created and the oldest one is removed. Clients connect, write, read and leave. One
 //! client exits without closing anything, a stranger connects without a word, and an operator asks for the reports.
@@ -28,9 +31,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const GROUPS: u64 = 10;
 const CLIENTS: u64 = 4;
 
-/// What is measured, and by how much it may grow in 1,000 rounds.
+/// What is measured, and by how much it may grow in 1,000 rounds. A server keeps a record of each removed group, which
+/// takes about 30 bytes of memory and 90 on disk.
 const RESOURCES: [(&str, u64); 4] =
-    [("memory, KiB", 100), ("descriptors", 1), ("threads", 1), ("disk, KiB", 250)];
+    [("memory, KiB", 100), ("descriptors", 1), ("threads", 1), ("disk, KiB", 150)];
 
 type Sample = [u64; RESOURCES.len()];
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -78,7 +82,7 @@ pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
         addresses.iter().try_for_each(|address| TcpStream::connect(address).map(drop))?;
         thread::sleep(next.saturating_duration_since(Instant::now()));
         for (id, samples) in (1..).zip(&mut report.0) {
-            samples.push(measure(&servers, id)?);
+            samples.push(measure(&mut servers, id)?);
         }
     }
     Ok(report)
@@ -136,16 +140,12 @@ pub fn vanish(addresses: Vec<String>) -> ! {
     process::exit(0)
 }
 
-fn measure(servers: &Servers, id: u64) -> Result<Sample> {
+fn measure(servers: &mut Servers, id: u64) -> Result<Sample> {
     let process = Path::new("/proc").join(servers.pid(id).unwrap_or_default().to_string());
-    let status = fs::read_to_string(process.join("status"))?;
-    let field = |name: &str| {
-        let value =
-            status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
-        value.ok_or_else(|| format!("n{id} has ended, or its status has no field {name}"))
-    };
-    let descriptors = fs::read_dir(process.join("fd"))?.count() as u64;
-    Ok([field("RssAnon:")?, descriptors, field("Threads:")?, size_of_tree(&servers.data(id))? >> 10])
+    let count = |name| fs::read_dir(process.join(name)).map(|entries| entries.count() as u64);
+    let heap: u64 =
+        servers.ask(id, "heap", TIMEOUT).ok_or_else(|| format!("n{id} does not answer"))?.parse()?;
+    Ok([heap >> 10, count("fd")?, count("task")?, size_of_tree(&servers.data(id))? >> 10])
 }
 
 /// Returns the bytes below `path`. Each file counts at least as one block, so that leaked empty files are noticed too.
