@@ -65,6 +65,7 @@ counts! {
     WaitsForCopy = "groups that waited for the only intact copy of an entry",
     AdviceTaken = "servers started again as their error advised",
     ServersJoined = "servers that joined a cluster",
+    WaitsForLostVoter = "runs ended, because a torn write needed a voter that had lost its data",
     StuckJoins = "joins that never ended, because a state on disk had failed",
     FailuresTolerated = "servers killed because the status allowed it",
     ForeignServers = "servers of another cluster at a known address",

@@ -16,7 +16,7 @@ use super::{
             PROGRESS, backlog_time, is_join_stuck, liveness_phase, unserved, why_diverged,
             why_group_unsettled,
         },
-        repairs::{Repairs, await_repairs, check_log_before_start},
+        repairs::{Repairs, await_repairs, check_log_before_start, waits_for_lost_voter},
     },
     clients::{Caller, Clients, OneShot},
     execute_counted,
@@ -117,7 +117,7 @@ impl ServerCluster {
     pub(super) fn tick(&mut self) -> Step {
         self.hosts.faults.end_until(self.now());
         self.hosts.network.tick(&self.context, self.hosts.faults.conditions());
-        self.tick_hosts();
+        self.tick_hosts()?;
         self.operators.tick(&mut self.hosts);
         self.failures.tick(&mut self.hosts, &self.operators, &self.clients);
         self.repairs.tick(&mut self.hosts, &self.operators);
@@ -128,15 +128,20 @@ impl ServerCluster {
         if self.context.lock().violation.is_some() { Err(Abort::Violated) } else { Ok(()) }
     }
 
-    fn tick_hosts(&mut self) {
+    fn tick_hosts(&mut self) -> Step {
         for at in 0..self.hosts.len() {
             if self.hosts.is_due(at) {
                 check_log_before_start(&mut self.hosts, at);
                 self.hosts.start(at, self.operators.is_replacement(at));
             } else if let Some(exit) = self.hosts.poll(at) {
+                if !self.repairs.may_wait() && waits_for_lost_voter(&self.hosts, &exit) {
+                    self.context.count(Count::WaitsForLostVoter);
+                    return Err(Abort::Ended);
+                }
                 self.operators.follow_advice(&mut self.hosts, &self.repairs, at, &exit);
             }
         }
+        Ok(())
     }
 
     fn tick_settled(&mut self) {

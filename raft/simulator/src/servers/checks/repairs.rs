@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
+use quorate::server::ServerError;
+
 use super::copies::{Copies, Item, promises, read_log};
 use crate::{
     counts::Count,
@@ -12,7 +14,7 @@ use crate::{
         cluster::ServerCluster,
         hosts::{Directory, Host, Hosts, RESTART_AFTER},
         operators::Operators,
-        program::Status,
+        program::{Exit, Status},
         require,
         scenarios::damage::places::{Defect, Kind, is_small_file},
         shared::Context,
@@ -206,6 +208,20 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     left.map_or(Ok(()), |(at, path)| {
         Err(cluster.context.violate(0, REPAIR, format!("{} on m{} is still damaged", path.display(), at + 1)))
     })
+}
+
+/// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be replaced without this
+/// server. The guide says that only an operator's recovery helps then.
+pub(in crate::servers) fn waits_for_lost_voter(hosts: &Hosts, exit: &Exit) -> bool {
+    let is_lost = |host: &Host| {
+        host.is_wanted
+            && host.was_member
+            && host.status().is_none()
+            && !matches!(host.directory, Directory::Of(_))
+    };
+    matches!(exit, Exit::NotStarted(ServerError::NotRepaired { .. }))
+        && hosts.leader_of(0).is_none()
+        && hosts.iter().any(is_lost)
 }
 
 /// Returns a copy of a disk without its damage.
