@@ -138,19 +138,25 @@ impl Raft {
     pub(crate) fn on_append_request(
         &mut self,
         leader: NodeId,
-        previous: EntryId,
-        entries: Entries,
+        mut previous: EntryId,
+        mut entries: Entries,
         commit: LogIndex,
     ) -> Result<(), StepError> {
         self.check_append(leader, previous, &entries)?;
         let committed = self.log.committed();
         if previous.index < committed {
-            let theirs = entries.at(committed).map(|entry| entry.id).or(entries.last_id());
-            self.require_same_committed(leader, theirs.unwrap_or(previous))?;
+            let last = entries.last_id().unwrap_or(previous);
+            let theirs = entries.at(committed).map_or(last, |entry| entry.id);
+            self.require_same_committed(leader, theirs)?;
             // Committed entries are the same in all logs, so the leader can go on from the commit index.
-            debug!(self.logger, "{previous} is below the commit {committed} -> accept up to there");
-            self.acknowledge(leader, committed);
-            return Ok(());
+            if last.index <= committed {
+                debug!(self.logger, "{previous} is below the commit {committed} -> accept up to there");
+                self.acknowledge(leader, committed);
+                return Ok(());
+            }
+            // The later entries must not be dropped. The appends after them would be rejected, and on a slow link the
+            // leader would send everything again and again.
+            (previous, entries) = (theirs, entries.slice(committed.next(), last.index));
         }
         if !self.log.contains(previous)? {
             if previous.index == committed {

@@ -189,11 +189,13 @@ fn one_round_to_a_majority_commits() {
 /// An append that begins below the follower's commit index is accepted up to there without a check. Deviation: the
 /// entries after the commit index are ignored, and have to be sent again.
 #[test]
-fn append_from_below_the_commit_is_accepted_up_to_there() {
+fn append_from_below_the_commit_adds_the_entries_after_it() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);
     cluster.step(append(1, 1, EntryId::new(1, 2), Entries::EMPTY, 2));
     cluster.take_sent();
-    cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1, 1]), 2));
+    cluster.step(append(1, 1, EntryId::ZERO, run_after(0, &[1]), 2));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
-    assert_eq!(cluster.terms(1), [1, 1]);
+    cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1, 1]), 2));
+    assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=3"]);
+    assert_eq!(cluster.terms(1), [1, 1, 1]);
 }

@@ -159,18 +159,21 @@ impl Server {
 
     /// `HandleAppendEntriesRequest`, for a message of the current term.
     fn handle_append(&mut self, leader: NodeId, previous: EntryId, entries: &Entries, commit: LogIndex) {
-        if previous.index < self.commit_index {
-            // `AppendEntriesAlreadyDone`: what is committed is equal everywhere.
+        let last_new = LogIndex(previous.index.0 + entries.len() as u64);
+        // `AppendEntriesAlreadyDone`: what is committed is equal everywhere.
+        let is_committed = previous.index < self.commit_index;
+        if is_committed && last_new <= self.commit_index {
             return self.accept(leader, self.commit_index);
         }
-        if !self.log.holds(previous) {
+        if !is_committed && !self.log.holds(previous) {
             // The leader has no entry of a later term than `previous` up to there, so the logs part no later than at this hint (§5.3).
             let hint = self.log.last_at_most(previous);
             return self.reply(leader, Reply::Rejected { rejected: previous.index, hint });
         }
-        let last_new = LogIndex(previous.index.0 + entries.len() as u64);
         // `HasNoConflict`: the log keeps what it has as long as nothing differs, also if the message names less.
-        if let Some(first) = entries.iter().find(|entry| !self.log.holds(entry.id)) {
+        if let Some(first) =
+            entries.iter().find(|entry| entry.id.index > self.commit_index && !self.log.holds(entry.id))
+        {
             self.log.truncate(first.id.index.previous());
             let new = entries.iter().skip_while(|entry| entry.id.index < first.id.index);
             new.for_each(|entry| self.log.push(entry.id.term));
