@@ -136,5 +136,7 @@ fn a_server_that_is_down_must_be_named_and_is_rebuilt_if_its_snapshot_has_the_co
     assert!(!right.contains(&POISON), "{right:?}");
     let third = site.start(2, FIXED);
     assert_eq!(numbers(&third), right);
-    assert!(third.report().events.iter().any(|event| event.text.contains("was rebuilt from")));
+    wait_until("the rebuild is reported", || {
+        third.report().events.iter().any(|event| event.text.contains("was rebuilt from"))
+    });
 }
