@@ -20,7 +20,7 @@ use crate::{
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each failure.
+/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each retry.
 const RETRY_TIMEOUTS: u64 = 10;
 
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
@@ -41,7 +41,7 @@ pub(crate) struct Compaction {
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     is_urgent: bool,
-    /// How many snapshots in a row have failed.
+    /// How often in a row a retry was planned.
     failures: u32,
     /// The number of ticks until a snapshot that has failed is tried again.
     retry_in: Option<u64>,
@@ -265,8 +265,11 @@ impl Compaction {
     /// Records that the current snapshot has failed. It is tried again even if the log does not grow.
     pub(crate) fn on_failed(&mut self, election_ticks: u64) {
         self.on_ended();
-        self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
-        self.failures += 1;
+        // While the log grows fast, many snapshots may fail within a moment. That does not postpone the retry.
+        if self.retry_in.is_none() {
+            self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
+            self.failures += 1;
+        }
     }
 
     /// Returns whether a snapshot that has failed is still to be tried again.
@@ -303,6 +306,17 @@ mod tests {
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
         Compaction::new(after_bytes, 1, kept, kept, MemStorage::with_voters([]).snapshot_saver())
+    }
+
+    #[test]
+    fn many_failures_within_a_moment_do_not_postpone_the_retry() {
+        let mut compaction = compaction(0, LogIndex(0));
+        for index in 1..=8 {
+            compaction.on_handed_out(1);
+            assert!(compaction.take_due(LogIndex(index)));
+            compaction.on_failed(1);
+        }
+        assert_eq!((1..=1000).find(|_| compaction.on_tick()), Some(RETRY_TIMEOUTS));
     }
 
     #[test]
