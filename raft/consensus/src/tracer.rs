@@ -83,3 +83,32 @@ impl RawNode {
         }
     }
 }
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use super::*;
+    use crate::{Config, MemStorage, NodeId};
+
+    impl Tracer for Sender<bool> {
+        fn after(&mut self, call: &Call<'_>, _node: &RawNode, _last: EntryId) {
+            self.send(matches!(call, Call::Ready { .. })).unwrap();
+        }
+    }
+
+    fn node() -> RawNode {
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        RawNode::new(Config::new(NodeId(1), 0), MemStorage::with_voters([NodeId(1)]), logger).unwrap()
+    }
+
+    /// Otherwise the checks that are built on tracers would pass without having seen anything.
+    #[test]
+    fn a_tracer_sees_the_calls_after_it_was_added() {
+        let (mut node, (tracer, calls)) = (node(), channel());
+        node.add_tracer(Box::new(tracer));
+        node.tick();
+        let _ready = node.ready().unwrap();
+        assert!(calls.try_iter().any(|is_ready| is_ready));
+    }
+}

@@ -372,6 +372,15 @@ mod tests {
     }
 
     #[test]
+    fn the_first_entry_of_a_batch_makes_room_for_as_many_as_the_last_batch_had() {
+        let mut runs = InMemoryLog::after(EntryId::ZERO);
+        (1..=50).for_each(|index| runs.push(Entry::command(EntryId::new(1, index), "x")));
+        runs.close();
+        runs.push(Entry::command(EntryId::new(1, 51), "x"));
+        assert!(runs.open.capacity() >= 50);
+    }
+
+    #[test]
     fn an_idle_leader_keeps_no_room_for_a_batch() {
         let mut runs = InMemoryLog::after(EntryId::ZERO);
         for length in [1, 50, 50, 1, 1, 7] {

@@ -567,3 +567,19 @@ fn for_stored_changes(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{MemStorage, NodeId};
+
+    #[test]
+    #[should_panic(expected = "is beyond the last entry")]
+    fn the_check_notices_a_commit_index_without_an_entry() {
+        let storage = MemStorage::with_voters([NodeId(1)]);
+        let initial = storage.initial_state().unwrap();
+        let mut log = Log::new(Box::new(storage), &Config::new(NodeId(1), 0), &initial).unwrap();
+        log.committed = log.last_index().next();
+        log.check();
+    }
+}

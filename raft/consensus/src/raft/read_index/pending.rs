@@ -316,3 +316,14 @@ impl PendingReads {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_is_released_once_and_only_with_its_entry() {
+        let mut reads = OwnReads { confirmed: [(LogIndex(5), ReadId(1))].into(), ..OwnReads::default() };
+        assert_eq!([4, 5, 6].map(|index| reads.release(LogIndex(index))), [false, true, false]);
+    }
+}
