@@ -78,9 +78,15 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
     }
 }
 
-/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp).
+/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp). The leader makes
+/// snapshots meanwhile, and has to read the entries for it from the disk.
 pub(crate) fn for_catching_up() -> NodeSettings {
-    NodeSettings { compact_after_bytes: 40_000, keep_entries: 0, ..NodeSettings::default() }
+    NodeSettings {
+        compact_after_bytes: 2_000,
+        keep_entries: 0,
+        max_log_bytes_in_memory: 1_000,
+        ..NodeSettings::default()
+    }
 }
 
 fn either<T: Clone>(seed: u64, name: &str, usual: T, others: &[T]) -> T {

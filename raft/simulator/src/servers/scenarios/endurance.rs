@@ -9,16 +9,25 @@ use crate::{
     os,
     plan::{Direction, Fault, PowerLoss, Target, for_catching_up},
     servers::{
-        Step, api::Request, clients::Caller, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
-        load::Blob, require, workload,
+        Step,
+        api::Request,
+        clients::{Caller, OneShot},
+        cluster::ServerCluster,
+        injector::UNTIL_ENDED,
+        ledger::Command,
+        load::Blob,
+        require, workload,
     },
 };
 
 /// The size of the state. Its snapshot needs ten seconds on a slow link.
 const STATE_BYTES: usize = 500_000;
 
-/// A client sends a command of this size after each pause. That is less than half of what a slow link carries.
-const COMMAND_BYTES: usize = 4_000;
+/// A client sends a command of this size after each pause. That is about half of what a slow link carries.
+const COMMAND_BYTES: usize = 600;
+const WRITE_PAUSE: Duration = Duration::from_millis(25);
+
+/// The pause before a command that was refused is repeated.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A follower has caught up when it lacks no more entries than are on their way to it.
@@ -37,7 +46,7 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
     cluster.hosts.disturb();
     // Its commands fill the room that a full disk had left in its files.
     let program = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
-        (0..10).try_for_each(|_| until_accepted(|| pad(caller)))?;
+        (0..10).try_for_each(|_| until_accepted(|| pad(caller, 4_000)))?;
         until_accepted(|| caller.append())
     });
     cluster.await_one_shot(program, &format!("a client during {fault:?} on m{}", at + 1))?;
@@ -56,12 +65,18 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     cluster.hosts.keep_down(at, PowerLoss::None);
     // The leader keeps no more entries for a follower than twice the size of its snapshot.
     (0..4).try_for_each(|_| store(cluster, STATE_BYTES))?;
-    let writer = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
-        loop {
-            pad(caller)?;
-            os::sleep(PAUSE);
-        }
-    });
+    // Larger commands of another group spread the entries that the follower needs thinly over the files of the log.
+    let other = cluster.context.wanted_groups().into_iter().find(|group| *group > 0);
+    let loads = [(0, 0)].into_iter().chain(other.map(|group| (group, COMMAND_BYTES)));
+    let start_writer = |(group, bytes)| {
+        cluster.clients.start_one_shot(group, cluster.hosts.members_except(at), move |caller| {
+            loop {
+                pad(caller, bytes)?;
+                os::sleep(WRITE_PAUSE);
+            }
+        })
+    };
+    let writers: Vec<_> = loads.map(start_writer).collect();
     cluster.hosts.add_fault(at, Fault::SlowLinks, UNTIL_ENDED);
     cluster.hosts[at].start_at = Some(cluster.now());
     cluster.run_for(Duration::from_secs(3))?;
@@ -70,7 +85,7 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
         lag.is_none_or(|lag| lag > LAG_MAX)
             .then(|| format!("m{} lacks {lag:?} entries on a slow link", at + 1))
     })?;
-    writer.kill();
+    writers.into_iter().for_each(OneShot::kill);
     cluster.hosts.end_network_faults();
     store(cluster, 0)?;
     Ok(())
@@ -88,6 +103,6 @@ fn until_accepted<T>(send: impl Fn() -> Result<T, CallError>) -> Result<T, CallE
     }
 }
 
-fn pad(caller: &Caller) -> Result<(), CallError> {
-    caller.send(Request::Call(Command::Padded(caller.next_number(), Blob::new(COMMAND_BYTES)))).map(drop)
+fn pad(caller: &Caller, bytes: usize) -> Result<(), CallError> {
+    caller.send(Request::Call(Command::Padded(caller.next_number(), Blob::new(bytes)))).map(drop)
 }
