@@ -34,6 +34,8 @@ pub struct Failure {
     pub plan: Plan,
     /// How many smaller plans were tried.
     pub runs: u64,
+    /// Whether the time for shrinking has run out, so that there may be a smaller plan.
+    pub is_cut_short: bool,
     /// The report of the smallest plan, with its trace.
     pub report: Report,
     /// Where the plans and the trace were written, if that was possible.
@@ -50,6 +52,7 @@ impl Failure {
         let shrunk = shrink(original.clone(), violation, RUNS, |plan| {
             if processor_time() < until { run(plan, false).violation } else { None }
         });
+        let is_cut_short = processor_time() >= until;
         let mut report = run(&shrunk.plan, true);
         let once = shrunk.violation;
         let violation = report.violation.get_or_insert_with(|| {
@@ -58,7 +61,7 @@ impl Failure {
         });
         let violation = violation.clone();
         let (plan, runs) = (shrunk.plan, shrunk.runs);
-        Self { violation, original, plan, runs, report, directory: None }
+        Self { violation, original, plan, runs, is_cut_short, report, directory: None }
     }
 
     /// Stores the failure in Cargo's build directory. Errors are ignored.
@@ -140,8 +143,15 @@ impl fmt::Display for Failure {
             "  seed {}, {}: shrunk from {planned} actions to {left} in {runs} runs",
             plan.seed, plan.profile
         )?;
-        let (nodes, clients) = (plan.voters + plan.spares, plan.clients.count);
-        writeln!(f, "  nodes: {nodes}, clients: {clients}; what happens:")?;
+        if self.is_cut_short {
+            writeln!(
+                f,
+                "  shrinking has stopped after {SHRINK_TIME_MAX:?}: with `--release` it gets further"
+            )?;
+        }
+        let (nodes, spares, clients) = (plan.voters, plan.spares, plan.clients.count);
+        let what = if left == 0 { "no fault is needed" } else { "what happens:" };
+        writeln!(f, "  nodes: {nodes}, spare machines: {spares}, clients: {clients}; {what}")?;
         for planned in &plan.actions {
             writeln!(f, "    {:>9.3} s  {}", planned.at.as_secs_f64(), planned.action)?;
         }

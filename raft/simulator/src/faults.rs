@@ -43,6 +43,7 @@ impl Faults {
         if !self.network {
             let NetworkConditions { delay_min, delay_max, .. } = plan.network;
             plan.network = NetworkConditions { delay_min, delay_max, ..NetworkConditions::fair() };
+            plan.clients.lost = 0;
         }
     }
 

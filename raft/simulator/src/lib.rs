@@ -4,7 +4,7 @@
 //!
 //! ```toml
 //! [dev-dependencies]
-//! quorate-simulator = "0.1"
+//! quorate-simulator = { path = "../quorate/raft/simulator" } # in your clone
 //! ```
 //!
 //! The simulator runs real servers and real clients, and simulates time, threads, the network, disks and clocks. To

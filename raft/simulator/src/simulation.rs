@@ -6,7 +6,7 @@ use super::{
     counts::Counts,
     failure::Failure,
     faults::Faults,
-    plan::{Plan, Profile},
+    plan::{Plan, Profile, check_size},
     servers,
     summary::CheckSummary,
     trace::Trace,
@@ -74,8 +74,8 @@ impl Simulation {
         self
     }
 
-    /// Sets the length of the fault phase, in which faults happen. Faults that the plan has for a later time are left
-    /// out.
+    /// Sets the length of the fault phase, in which faults happen. The seed draws 8 to 20 s. A shorter phase leaves out
+    /// the later faults. A longer one adds neither faults nor requests, so run more seeds instead.
     pub fn fault_phase(mut self, fault_phase: Duration) -> Self {
         self.fault_phase = Some(fault_phase);
         self
@@ -229,11 +229,12 @@ impl Simulation {
 
     #[track_caller]
     fn to_valid_plan(&self) -> Plan {
-        let plan = self.to_plan();
-        if let Err(error) = plan.validate() {
-            fail(&format!("this simulation cannot be run: {error}"));
+        let plan = check_size(self.nodes, self.groups).map(|()| self.to_plan());
+        let valid = plan.and_then(|plan| plan.validate().map(|()| plan));
+        match valid {
+            Ok(plan) => plan,
+            Err(error) => fail(&format!("this simulation cannot be run: {error}")),
         }
-        plan
     }
 }
 
@@ -294,14 +295,17 @@ pub fn run(plan: Plan, workload: impl Into<Option<Typed>>, keeps_records: bool) 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::{
+        collections::HashMap,
+        sync::atomic::{AtomicBool, Ordering},
+    };
 
     use quorate::Replicated;
 
     use super::*;
     use crate::{
         Random,
-        plan::GroupSettings,
+        plan::{GroupSettings, NodeSettings},
         typed::{Step, TypedWorkload, typed},
     };
 
@@ -404,9 +408,52 @@ mod tests {
     }
 
     #[test]
+    #[should_panic(expected = "nodes is 0")]
+    fn a_cluster_without_nodes_is_refused() {
+        Simulation::new(1).nodes(0).run(bounded::<0>);
+    }
+
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Tally<const REPLY_DEPENDS_ON_ORDER: bool> {
+        counts: HashMap<u64, u64>,
+    }
+
+    impl<const REPLY_DEPENDS_ON_ORDER: bool> Replicated for Tally<REPLY_DEPENDS_ON_ORDER> {
+        type Command = u64;
+        type Reply = Option<u64>;
+
+        fn apply(&mut self, key: u64) -> Option<u64> {
+            *self.counts.entry(key).or_default() += 1;
+            self.counts.keys().next().copied().filter(|_| REPLY_DEPENDS_ON_ORDER)
+        }
+    }
+
+    impl<const REPLY_DEPENDS_ON_ORDER: bool> TypedWorkload for Tally<REPLY_DEPENDS_ON_ORDER> {
+        type State = Self;
+
+        fn state(&self) -> Self {
+            Self::default()
+        }
+
+        fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
+            Step::Call(random.below(100))
+        }
+    }
+
+    #[test]
+    fn a_hash_map_gets_snapshots_and_a_reply_that_depends_on_its_order_is_noticed() {
+        let mut plan = short(Simulation::new(3)).nodes(3).fault_phase(Duration::from_secs(5)).to_plan();
+        plan.nodes = NodeSettings { compact_after_bytes: 500, ..NodeSettings::default() };
+        assert_eq!(run(plan.clone(), typed(Tally::<false>::default()), false).violation, None);
+        let violation = run(plan, typed(Tally::<true>::default()), false).violation.unwrap();
+        assert!(violation.message.contains("only on the state and the command"), "{violation}");
+    }
+
+    #[test]
     fn what_is_not_to_happen_is_taken_out_of_the_plan() {
         let plans = |faults| (1..=20).map(move |seed| Simulation::new(seed).faults(faults).to_plan());
         assert!(plans(Faults::none()).all(|plan| plan.actions.is_empty() && plan.network.lost == 0));
+        assert!(plans(Faults::none()).all(|plan| plan.clients.lost == 0));
         let network = Faults { network: true, ..Faults::none() };
         assert!(plans(network).any(|plan| !plan.actions.is_empty()));
         assert!(plans(network).any(|plan| plan.network.lost > 0));

@@ -13,6 +13,9 @@ use crate::{
 /// The default number of seeds.
 const SEEDS: u64 = 500;
 
+/// Each job is a thread.
+const JOBS_MAX: usize = 1024;
+
 /// Simulates clusters with faults of every kind, and checks the guarantees of Raft.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "cargo simulate", bin_name = "cargo simulate", long_about = None)]
@@ -65,7 +68,7 @@ impl CommandLine {
         let profiles = if self.profile.is_empty() { Profile::ALL.to_vec() } else { self.profile.clone() };
         let seeds = self.seeds.or(if self.minutes.is_some() { None } else { Some(SEEDS) });
         let cores = thread::available_parallelism();
-        let jobs = self.jobs.or(cores.ok()).map_or(1, NonZeroUsize::get);
+        let jobs = self.jobs.or(cores.ok()).map_or(1, NonZeroUsize::get).min(JOBS_MAX);
         let time = self.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
         Batch {
             cases: Cases { from: self.from, profiles, voters: self.nodes.clone() },

@@ -24,7 +24,7 @@ pub enum Target {
 /// Some actions wait until the cluster has settled, or check something before they end. All later actions are delayed
 /// by that time.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
     /// Something happens to one machine.
     Fault {
@@ -283,6 +283,7 @@ pub enum Via {
 
 /// The program of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ClientProgram {
     /// How it uses the cluster.
     pub behavior: ClientBehavior,

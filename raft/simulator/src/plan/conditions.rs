@@ -8,6 +8,7 @@ use super::serde_micros;
 
 /// The conditions of a network. TCP hides duplicates and reordering, so only [bare nodes](super::Plan::bare_nodes) see them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct NetworkConditions {
     /// The shortest delay of a message.
     #[serde(with = "serde_micros")]
@@ -27,6 +28,7 @@ pub struct NetworkConditions {
 
 /// The properties of a disk.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct DiskSettings {
     /// The shortest time until a write is durable.
     #[serde(with = "serde_micros")]
@@ -38,6 +40,7 @@ pub struct DiskSettings {
 
 /// The clients of a cluster.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ClientSettings {
     /// How many there are. Each sends one request at a time.
     pub count: usize,

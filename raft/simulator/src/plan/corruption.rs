@@ -9,7 +9,7 @@ use super::{PowerLoss, Target, serde_micros};
 /// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides which of these
 /// happens, and where.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Corruption {
     /// Any places in the files of some servers are damaged, while the other faults continue. An intact copy of each entry
     /// that may be committed remains on some server.

@@ -30,7 +30,7 @@ pub enum PowerLoss {
 
 /// What happens to a machine. [`on`](Self::on) makes it an action. Other machines are given by their numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Fault {
     /// It is cut off from all other servers. Clients can still reach it.
     Isolate(Direction),

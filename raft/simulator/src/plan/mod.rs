@@ -20,6 +20,7 @@ use std::{str::FromStr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::validate::check_size;
 pub use action::{
     Action, AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, Impairment, LeaderLoss, Target, Via,
 };
@@ -35,6 +36,7 @@ use crate::random::Random;
 
 /// One simulation: a cluster, the conditions in which it runs, and the faults that happen to it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed for all other random choices: delays, lost messages, and what clients do.
     pub seed: u64,
@@ -120,6 +122,7 @@ impl Plan {
 
 /// A named group.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct GroupSettings {
     /// The numbers of the machines on which it is created. The servers choose them if this is empty.
     pub voters: Vec<u64>,
@@ -147,6 +150,7 @@ const fn is_first(group: &usize) -> bool {
 
 /// An action and its time.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Planned {
     /// The time since the beginning.
     #[serde(with = "serde_micros")]

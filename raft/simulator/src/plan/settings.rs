@@ -31,7 +31,7 @@ macro_rules! settings {
         /// A setting that is missing in a stored plan has its default value. So old plans still work after new settings
         /// were added.
         #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-        #[serde(default)]
+        #[serde(default, deny_unknown_fields)]
         pub struct NodeSettings {
             $(
                 #[doc = concat!("[`Config::", stringify!($config), "`].")]

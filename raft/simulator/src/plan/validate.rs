@@ -18,6 +18,9 @@ const SEGMENT_BYTES: (u64, u64) = (DiskOptions::SEGMENT_BYTES_MIN, 64 << 20);
 const NODES_MAX: u64 = 32;
 /// With less, heartbeats would never arrive.
 const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
+const GROUPS_MAX: u64 = 1000;
+/// No transport carries longer messages.
+const MESSAGE_BYTES: (u64, u64) = (0, 8 << 20);
 const CLIENTS_MAX: u64 = 1000;
 
 /// Why a plan cannot be executed.
@@ -88,15 +91,15 @@ impl Plan {
         lasting("nodes.tick", self.nodes.tick)?;
         lasting("clients.pause", self.clients.pause)?;
         lasting("clients.timeout", self.clients.timeout)?;
-        short("disks.sync_min", self.disks.sync_min)?;
-        short("disks.sync_max", self.disks.sync_max)?;
+        range("disks.sync", self.disks.sync_min, self.disks.sync_max)?;
+        within("nodes.max_message_bytes", self.nodes.max_message_bytes as u64, MESSAGE_BYTES)?;
         short("fault_phase", self.fault_phase)?;
-        short("liveness_phase", self.liveness_phase)?;
+        lasting("liveness_phase", self.liveness_phase)?;
         conditions("network", &self.network)?;
         for (number, group) in self.groups.iter().enumerate() {
             within(&format!("groups[{number}].voters"), group.voters.len() as u64, (0, NODES_MAX))?;
             for voter in &group.voters {
-                within(&format!("groups[{number}].voters"), *voter, (1, NODES_MAX))?;
+                within(&format!("groups[{number}].voters"), *voter, (1, self.voters + self.spares))?;
             }
         }
         self.actions.iter().enumerate().try_for_each(|(number, planned)| self.check(number, planned))
@@ -118,6 +121,19 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+/// Checks the size of a cluster before a plan is drawn for it.
+pub(crate) fn check_size(nodes: Option<u64>, groups: Option<usize>) -> Result<(), PlanError> {
+    within("nodes", nodes.unwrap_or(1), (1, NODES_MAX))?;
+    within("groups", groups.unwrap_or(0) as u64, (0, GROUPS_MAX))
+}
+
+/// Checks a range of durations, whose fields are called `…_min` and `…_max`.
+fn range(what: &str, least: Duration, most: Duration) -> Result<(), PlanError> {
+    short(&format!("{what}_max"), most)?;
+    let micros = |time: Duration| i128::try_from(time.as_micros()).unwrap_or(i128::MAX);
+    within(&format!("{what}_min"), micros(least), (0, micros(most)))
 }
 
 fn within<T: Into<i128>>(what: &str, value: T, (least, most): (T, T)) -> Result<(), PlanError> {
@@ -147,8 +163,7 @@ fn short(what: &str, time: Duration) -> Result<(), PlanError> {
 fn conditions(what: &str, conditions: &NetworkConditions) -> Result<(), PlanError> {
     let NetworkConditions { delay_min, delay_max, lost, doubled, overtaken, bandwidth } = conditions;
     within(&format!("{what}.bandwidth"), bandwidth.unwrap_or(BANDWIDTH.1), BANDWIDTH)?;
-    short(&format!("{what}.delay_min"), *delay_min)?;
-    short(&format!("{what}.delay_max"), *delay_max)?;
+    range(&format!("{what}.delay"), *delay_min, *delay_max)?;
     let chances = [("lost", lost), ("doubled", doubled), ("overtaken", overtaken)];
     chances.into_iter().try_for_each(|(name, chance)| within(&format!("{what}.{name}"), *chance, (0, 1000)))
 }
@@ -171,9 +186,18 @@ mod tests {
     }
 
     #[test]
+    fn a_misspelled_setting_is_refused() {
+        let json = serde_json::to_string(&Profile::Mixed.draw(1, None)).unwrap();
+        let error = json.replace("lease_reads", "lease_read").parse::<Plan>().unwrap_err();
+        assert!(error.to_string().contains("unknown field `lease_read`"), "{error}");
+    }
+
+    #[test]
     fn what_cannot_be_is_refused_with_its_name() {
         type Spoil = fn(&mut Plan);
-        let refusals: [(&str, Spoil); 15] = [
+        let refusals: [(&str, Spoil); 17] = [
+            ("disks.sync_min", |plan| plan.disks.sync_min = plan.disks.sync_max + SECOND),
+            ("max_message_bytes", |plan| plan.nodes.max_message_bytes = usize::MAX),
             ("voters is 0", |plan| plan.voters = 0),
             ("spares is 18446744073709551615", |plan| plan.spares = u64::MAX),
             ("network.lost is 1001", |plan| plan.network.lost = 1001),

@@ -213,8 +213,13 @@ impl Drain for TraceDrain {
             self.context.lock().trace.annotate(now, What::Action(text));
         }
         let host = self.process.machine().host();
-        if record.level() == Level::Warning && record.msg().to_string().contains("cannot be read, and") {
+        let warning = if record.level() == Level::Warning { record.msg().to_string() } else { String::new() };
+        if warning.contains("cannot be read, and") {
             self.context.lock().damage_warnings.insert(host);
+        }
+        // The type is only named if the state is the problem. Without snapshots, a simulation would test much less.
+        if warning.starts_with("cannot make a snapshot") && warning.contains("Ledger") {
+            self.context.report(0, Err(BrokenGuarantee::new("snapshots of the state", warning)));
         }
         while self.process.is_alive() && self.context.lock().blocked_logs.contains(&host) {
             os::sleep(Duration::from_secs(1));

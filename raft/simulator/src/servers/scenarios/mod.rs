@@ -130,7 +130,7 @@ fn inject(cluster: &mut ServerCluster, group: usize, target: Target, fault: Faul
         }
         Fault::CrashInWrite(operation) => {
             let disk = cluster.hosts[at].machine.disk();
-            disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
+            disk.fail_at(disk.statistics().operations().saturating_add(operation), disk::Fault::Crash);
             cluster.hosts[at].downtime = Some(lasts);
         }
         Fault::FailSync => {

@@ -139,6 +139,9 @@ fn check(group: usize, state: &dyn Any, describe: impl FnOnce(&dyn AnyTypedWorkl
 pub(super) struct UserState {
     group: usize,
     state: Box<dyn AnyState>,
+    /// The bytes that the state was decoded from, until it changes. A server verifies that a snapshot is encoded in the same
+    /// way again, and cannot see that these bytes are a `HashMap` in another order.
+    decoded_from: Option<Bytes>,
 }
 
 impl UserState {
@@ -146,12 +149,17 @@ impl UserState {
     pub(super) fn new(group: usize) -> Option<Self> {
         let Initial::InMemory(mut state) = programs::initial_state(group)? else { return None };
         programs::versions(group, 1).for_each(|version| state.begin_version(version));
-        Some(Self { group, state })
+        Some(Self { group, state, decoded_from: None })
+    }
+
+    fn state_mut(&mut self) -> &mut dyn AnyState {
+        self.decoded_from = None;
+        &mut *self.state
     }
 
     pub(super) fn apply(&mut self, view: &View, command: &Bytes) -> Bytes {
         self.try_extreme_arguments(command);
-        let reply = self.state.apply(command);
+        let reply = self.state_mut().apply(command);
         programs::compare_reply(self.group, view, command, &reply);
         self.check(|workload| Some(describe_applied(workload, command, &reply)));
         reply
@@ -163,17 +171,17 @@ impl UserState {
 
     pub(super) fn begin_version(&mut self, of_ledger: u32) {
         for version in programs::versions(self.group, of_ledger) {
-            self.state.begin_version(version);
+            self.state_mut().begin_version(version);
             self.check(|_| Some(format!("begins version {version}")));
         }
     }
 
     pub(super) fn begin_epoch(&mut self, epoch: u64) {
-        self.state.begin_epoch(epoch);
+        self.state_mut().begin_epoch(epoch);
     }
 
     pub(super) fn advance_time(&mut self, passed: Duration) {
-        self.state.advance_time(passed);
+        self.state_mut().advance_time(passed);
         self.check(|_| None);
     }
 
@@ -197,13 +205,13 @@ impl UserState {
 
 impl Clone for UserState {
     fn clone(&self) -> Self {
-        Self { group: self.group, state: self.state.boxed_clone() }
+        Self { group: self.group, state: self.state.boxed_clone(), decoded_from: self.decoded_from.clone() }
     }
 }
 
 impl From<UserState> for (usize, Bytes) {
     fn from(user: UserState) -> Self {
-        (user.group, user.state.encode())
+        (user.group, user.decoded_from.unwrap_or_else(|| user.state.encode()))
     }
 }
 
@@ -211,7 +219,7 @@ impl From<(usize, Bytes)> for UserState {
     fn from((group, bytes): (usize, Bytes)) -> Self {
         let mut user = Self::new(group).unwrap_or_else(|| fail("this group has no workload"));
         user.state.restore(&bytes);
-        user
+        Self { decoded_from: Some(bytes), ..user }
     }
 }
 

@@ -81,10 +81,14 @@ pub(in crate::servers) fn is_comparable(view: &View) -> bool {
     view.upgrades > 0 || !has_earlier()
 }
 
-/// Checks that all programs give the same reply to the last command in `view`. Their states may not show a difference,
-/// because each updated server may apply the whole log again.
+/// Checks that all replicas give the same reply to the last command in `view`. Their states may not show a difference.
 pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
-    let Some(context) = CONTEXT.with_borrow(Clone::clone).filter(|_| has_earlier()) else { return };
+    let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
+    let advice = if has_earlier() {
+        "keep the earlier behavior until the new version has begun"
+    } else {
+        "it must depend only on the state and the command"
+    };
     let first =
         context.lock().first_replies.entry((group, view.digest)).or_insert_with(|| reply.clone()).clone();
     with(group, |workload| {
@@ -92,8 +96,7 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
         let message = || {
             let (first, reply) = (workload.reply_text(&first), workload.reply_text(reply));
             format!(
-                "the reply to {} is {first} on one server, and {reply} on another: keep the earlier behavior until the new \
-                 version has begun",
+                "the reply to {} is {first} on one server, and {reply} on another: {advice}",
                 workload.command_text(command)
             )
         };
