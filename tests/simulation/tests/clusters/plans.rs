@@ -38,15 +38,10 @@ stored! {
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
     /// quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,
-    /// Two replicas were rebuilt from each other at the same time.
-    rebuilds_wait_for_each_other,
     /// A repair waited for the answer of a server that was replaced.
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
     torn_write_waits_for_lost_voter,
-    /// The last entry of a follower was damaged just after its start. The others had compacted their logs exactly up to it, so
-    /// the leader sent the later entries, and no snapshot.
-    unapplied_entry_is_compacted_elsewhere,
 }
 
 /// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It

@@ -99,3 +99,13 @@ fn a_snapshot_from_the_leader_ends_the_rebuild_with_an_error() {
     assert!(end.try_take().unwrap().applied().unwrap().unwrap_err().contains("the leader has sent"));
     assert_eq!(cluster.lines(2), cluster.lines(1));
 }
+
+/// The other node may be rebuilt from this one at the same time. Each would wait for a snapshot of the other.
+#[test]
+fn a_node_that_is_rebuilt_refuses_to_make_a_snapshot_for_another() {
+    let mut cluster = Cluster::new(3, &options());
+    let _pause = cluster.pause(2).applied().unwrap();
+    let (completion, mut ticket) = Completion::ticket();
+    cluster.node(2).on_rebuild_request(RebuildRequest::discard(LogIndex(1), true, completion));
+    assert_eq!(ticket.try_take(), Some(refused(RefusalReason::Busy, None)));
+}
