@@ -113,7 +113,7 @@ pub use crate::{
 /// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
 pub struct Server<R> {
     main: Group<R>,
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     threads: Mutex<Threads>,
 }
 

@@ -249,7 +249,7 @@ impl LogState {
         run.map(|run| run.term).ok_or(StorageError::Unavailable(index))
     }
 
-    fn contains(&self, id: EntryId) -> bool {
+    pub(super) fn contains(&self, id: EntryId) -> bool {
         id.index > self.base.index && self.term(id.index).is_ok_and(|term| term == id.term)
     }
 

@@ -107,3 +107,18 @@ impl Peers for RemotePeers<'_> {
         Download::of(self.connection(server)?, &request).and_then(state_copy::read)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Server;
+
+    #[test]
+    fn a_server_is_lost_if_another_one_has_said_so() {
+        let directory = tempfile::tempdir().unwrap();
+        let server = Server::open(directory.path()).start(()).unwrap();
+        let peers = RemotePeers::new(&server.cluster.pool, &server.cluster.context, []);
+        peers.lost.borrow_mut().insert(9);
+        assert_eq!([1, 9].map(|node| peers.is_lost(NodeId(node))), [false, true]);
+    }
+}

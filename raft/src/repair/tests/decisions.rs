@@ -66,7 +66,7 @@ fn an_entry_with_another_term_is_no_copy() {
     assert!(own.repair(&others([&other])).unwrap().contains("Start n3"));
     assert_eq!(own.held(), "1@1 !2@3");
     let wrong = own.repairer.store_entries(&own.log, &own.reader(), &own.summary(), 2, vec![entry(2, 2)]);
-    assert!(wrong.is_err(), "whatever a peer sends");
+    assert_eq!(wrong.unwrap_err().to_string(), "it has another entry now");
 }
 
 /// n1 and n2 may have acknowledged entry 2.

@@ -159,6 +159,22 @@ fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
     assert_eq!(snapshot_in(&storage), snapshot_at(3, 20));
 }
 
+/// A damaged copy of an entry is replaced by the original only if the log contains that.
+#[test]
+fn a_log_contains_no_entry_of_another_term_and_not_its_base() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage
+        .write(&Ready {
+            snapshot: Some(Box::new(snapshot_at(3, 20))),
+            hard_state: Some(hard_state(4, 2, 20)),
+            ..ready_of(run(3, 21, 21))
+        })
+        .unwrap();
+    let contains = |(term, index)| storage.group.state.read().contains(EntryId::new(term, index));
+    assert_eq!([(3, 20), (3, 21), (4, 21), (3, 22)].map(contains), [false, true, false, false]);
+}
+
 #[test]
 fn a_log_keeps_its_incarnation_and_another_has_another() {
     let (one, other) = (directory(), directory());

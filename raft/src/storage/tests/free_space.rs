@@ -1,6 +1,6 @@
-//! Tests the warning about an almost full disk.
+//! Tests what a log reports about its room on the disk.
 
-use std::sync::Mutex;
+use std::{io, sync::Mutex};
 
 use slog::{Drain, Level, Never, OwnedKVList, Record};
 
@@ -42,4 +42,25 @@ fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
     fill(21);
     let over = told();
     assert!(over.len() == 1 && over[0].contains("has enough free space again"), "{over:?}");
+}
+
+#[test]
+fn a_failure_to_prepare_the_next_segment_is_a_condition_unless_the_disk_is_only_full() {
+    for (kind, is_raised) in [(io::ErrorKind::PermissionDenied, true), (io::ErrorKind::StorageFull, false)] {
+        let (directory, files) = (directory(), Observed::default());
+        let log = try_open_log(&files, directory.path()).unwrap();
+        let mut storage = log.group(GroupId::MAIN, NodeId(1), initial_members()).unwrap();
+        files.fail_always("create", kind);
+        (1..=2).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 4000))).unwrap());
+        let conditions = format!("{:?}", log.open.shared.conditions.list());
+        assert_eq!(conditions.contains("cannot prepare the next file"), is_raised, "{conditions}");
+    }
+}
+
+#[test]
+fn a_new_log_uses_little_of_its_first_segment() {
+    let directory = directory();
+    let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
+    let room = DiskLog::open(directory.path(), options, logger()).unwrap().room().unwrap();
+    assert!(room.used_bytes <= 8192 && room.allocated_bytes >= 1 << 20, "{} bytes", room.used_bytes);
 }

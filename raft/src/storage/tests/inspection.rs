@@ -3,7 +3,9 @@
 use std::fs;
 
 use super::{files::*, *};
-use crate::storage::{DiskReader, LocalFileSystem, OfflineLog, SegmentCondition, inspect};
+use crate::storage::{
+    DiskReader, LocalFileSystem, OfflineLog, SegmentCondition, inspect, recovery::contents::LogContents,
+};
 
 /// Creates a log with at least three segments that was compacted once.
 fn write_log(directory: &Path) -> DiskStorage {
@@ -42,6 +44,57 @@ fn a_log_in_use_is_seen_as_it_is() {
     let closed = inspect(directory.path()).unwrap();
     assert!(closed.log.unwrap().is_closed);
     assert!(matches!(closed.segments.last().unwrap().condition, SegmentCondition::Closed));
+}
+
+#[test]
+fn entries_of_one_term_are_one_run() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    (1..=3).for_each(|index| storage.write(&ready_of(run(1, index, index))).unwrap());
+    let runs = &inspect(directory.path()).unwrap().segments[0].runs;
+    assert_eq!(*runs, [(GroupId::MAIN, EntryId::new(1, 1), EntryId::new(1, 3))]);
+}
+
+#[test]
+fn a_lost_copy_of_the_records_shows_in_the_contents() {
+    let directory = directory();
+    kill(write_log(directory.path()));
+    let has_lost_copies = || LogContents::read(&LocalFileSystem, directory.path()).unwrap().has_lost_copies;
+    assert!(!has_lost_copies());
+    overwrite(segments_of(directory.path()).last().unwrap(), 64, &[0; 512]);
+    assert!(has_lost_copies());
+}
+
+#[test]
+fn the_parts_in_which_a_segment_is_checked_add_up_to_its_writes() {
+    let directory = directory();
+    drop(write_log(directory.path()));
+    let log = try_open_log(&Observed::default(), directory.path()).unwrap();
+    let begin = || log.begin_check_in(0..=u64::MAX).unwrap().unwrap();
+    let (whole, mut check) = (begin().read(u64::MAX).unwrap(), begin());
+    assert_eq!((0..100).map(|_| check.read(1).unwrap()).sum::<u64>(), whole);
+}
+
+#[test]
+fn a_log_whose_segment_was_deleted_fails_its_check() {
+    let directory = directory();
+    let log = DiskLog::open(
+        directory.path(),
+        DiskOptions { segment_bytes: 16 << 10, ..DiskOptions::default() },
+        logger(),
+    )
+    .unwrap();
+    log.check().unwrap();
+    fs::remove_file(&segments_of(directory.path())[0]).unwrap();
+    assert!(log.check().is_err());
+}
+
+#[test]
+fn an_intact_log_is_read_once() {
+    let (directory, files) = (directory(), Observed::default());
+    drop(open(directory.path()));
+    inspect::inspect_in(&files, directory.path()).unwrap();
+    assert_eq!(files.opened(), 1);
 }
 
 #[test]

@@ -76,6 +76,11 @@ impl Observed {
         self.inner.lock().are_reads_failing = are_failing;
     }
 
+    /// Returns how many files were opened.
+    pub(super) fn opened(&self) -> usize {
+        self.inner.lock().open.len()
+    }
+
     /// Sets the free space that the disk reports from now on.
     pub(super) fn set_free_bytes(&self, free_bytes: u64) {
         self.inner.lock().free_bytes = Some(free_bytes);
