@@ -84,7 +84,8 @@ impl RawNode {
     }
 }
 
-#[cfg(all(test, debug_assertions))]
+#[cfg(test)]
+#[cfg(debug_assertions)]
 mod tests {
     use std::sync::mpsc::{Sender, channel};
 

@@ -123,6 +123,20 @@ fn hazard_02_a_segment_whose_name_may_be_lost_is_not_gone_on_in() {
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
+/// Otherwise a crash could leave a file that has the name of one segment and the contents of another.
+#[test]
+fn hazard_02_an_old_segment_loses_its_name_durably_before_it_is_used_again() {
+    let (directory, files) = (directory(), Observed::default());
+    let mut storage = open_in(&files, directory.path()).unwrap();
+    (1..=6).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 6000))).unwrap());
+    storage.write(&vote(hard_state(1, 1, 6))).unwrap();
+    files.take_calls();
+    storage.compact(snapshot_at(1, 5), 0).unwrap();
+    let calls = files.take_calls();
+    let at = calls.iter().position(|call| call.starts_with("rename to spare")).unwrap();
+    assert!(calls[at + 1].starts_with("sync directory"), "{calls:?}");
+}
+
 #[test]
 fn hazard_02_a_log_whose_name_may_be_lost_is_named_again() {
     let (directory, files) = (directory(), Observed::default());
