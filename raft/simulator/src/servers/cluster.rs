@@ -16,7 +16,7 @@ use super::{
             PROGRESS, backlog_time, is_join_stuck, liveness_phase, unserved, why_diverged,
             why_group_unsettled,
         },
-        repairs::{Repairs, await_repairs, check_log_before_start, waits_for_lost_voter},
+        repairs::{Repairs, await_repairs, check_log_before_start},
     },
     clients::{Caller, Clients, OneShot},
     execute_counted,
@@ -134,7 +134,7 @@ impl ServerCluster {
                 check_log_before_start(&mut self.hosts, at);
                 self.hosts.start(at, self.operators.is_replacement(at));
             } else if let Some(exit) = self.hosts.poll(at) {
-                if !self.repairs.may_wait() && waits_for_lost_voter(&self.hosts, &exit) {
+                if self.repairs.waits_for_lost_voter(&self.hosts, &exit) {
                     self.context.count(Count::WaitsForLostVoter);
                     return Err(Abort::Ended);
                 }

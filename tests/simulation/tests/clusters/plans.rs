@@ -42,6 +42,8 @@ stored! {
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
     torn_write_waits_for_lost_voter,
+    /// The same after a failed sync, while a further server tries in vain to join.
+    torn_write_waits_while_another_server_joins,
 }
 
 /// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It

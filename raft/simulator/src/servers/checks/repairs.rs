@@ -38,6 +38,8 @@ pub(in crate::servers) struct Repairs {
     damaged: BTreeSet<(usize, Item)>,
     /// The last time at which a server was down, or may have been unable to reach another one.
     incomplete_at: Duration,
+    /// The same without the servers that have no data. While these cannot join, they give up and start again all the time.
+    copies_incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
     removed: BTreeSet<usize>,
     /// The hosts that had damage, and have to show that they start again.
@@ -48,8 +50,18 @@ pub(in crate::servers) struct Repairs {
 
 impl Repairs {
     pub(in crate::servers) fn new(context: &Context) -> Self {
-        let (check_at, damaged, incomplete_at, removed, hit, is_loss_intended) = Default::default();
-        Self { context: context.clone(), check_at, damaged, incomplete_at, removed, hit, is_loss_intended }
+        let (check_at, damaged, removed, hit, is_loss_intended) = Default::default();
+        let (context, [incomplete_at, copies_incomplete_at]) = (context.clone(), [Duration::ZERO; 2]);
+        Self {
+            context,
+            check_at,
+            damaged,
+            incomplete_at,
+            copies_incomplete_at,
+            removed,
+            hit,
+            is_loss_intended,
+        }
     }
 
     pub(in crate::servers) fn apply_defect(&mut self, hosts: &mut Hosts, at: usize, defect: &Defect) {
@@ -78,8 +90,12 @@ impl Repairs {
 
     pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let is_down = |host: &Host| host.is_wanted && host.running.is_none();
-        if hosts.iter().any(is_down) || !hosts.is_without_faults() || hosts.network.has_foreign_servers() {
+        let has_faults = !hosts.is_without_faults() || hosts.network.has_foreign_servers();
+        if has_faults || hosts.iter().any(is_down) {
             self.incomplete_at = self.context.now();
+        }
+        if has_faults || hosts.iter().any(|host| is_down(host) && !matches!(host.directory, Directory::New)) {
+            self.copies_incomplete_at = self.context.now();
         }
         let is_removed = |at: &usize| {
             let Directory::Of(node) = hosts[*at].directory else { return false };
@@ -130,6 +146,22 @@ impl Repairs {
     /// Returns whether a server may have waited in vain for a repair until now.
     pub(in crate::servers) fn may_wait(&self) -> bool {
         self.is_loss_intended || self.context.now() < self.incomplete_at + REPAIR_MAX
+    }
+
+    /// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be replaced without this
+    /// server. The guide says that only an operator's recovery helps then.
+    pub(in crate::servers) fn waits_for_lost_voter(&self, hosts: &Hosts, exit: &Exit) -> bool {
+        let is_lost = |host: &Host| {
+            host.is_wanted
+                && host.was_member
+                && host.status().is_none()
+                && !matches!(host.directory, Directory::Of(_))
+        };
+        matches!(exit, Exit::NotStarted(ServerError::NotRepaired { .. }))
+            && !self.is_loss_intended
+            && self.context.now() >= self.copies_incomplete_at + REPAIR_MAX
+            && hosts.leader_of(0).is_none()
+            && hosts.iter().any(is_lost)
     }
 }
 
@@ -208,20 +240,6 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     left.map_or(Ok(()), |(at, path)| {
         Err(cluster.context.violate(0, REPAIR, format!("{} on m{} is still damaged", path.display(), at + 1)))
     })
-}
-
-/// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be replaced without this
-/// server. The guide says that only an operator's recovery helps then.
-pub(in crate::servers) fn waits_for_lost_voter(hosts: &Hosts, exit: &Exit) -> bool {
-    let is_lost = |host: &Host| {
-        host.is_wanted
-            && host.was_member
-            && host.status().is_none()
-            && !matches!(host.directory, Directory::Of(_))
-    };
-    matches!(exit, Exit::NotStarted(ServerError::NotRepaired { .. }))
-        && hosts.leader_of(0).is_none()
-        && hosts.iter().any(is_lost)
 }
 
 /// Returns a copy of a disk without its damage.
