@@ -90,7 +90,7 @@ impl Cluster {
 
     fn write_cut(&self, sources: &Sources, cut: Cut, output: &mut dyn Write) -> Result<Missing, Failure> {
         let Cut { local, remote } = cut;
-        let _keep_alive = keep_alive(&remote)?;
+        let _keep_alive = keep_alive(remote.iter().map(Download::keep_alive).collect(), KEEP_ALIVE)?;
         let cluster = ClusterSummary {
             cluster: self.context.initial_members.cluster(),
             clock_ms: env::unix_millis(),
@@ -122,13 +122,12 @@ impl Cluster {
     }
 }
 
-/// Keeps these downloads from being cancelled while others are fetched, until the result is dropped.
-fn keep_alive(downloads: &[Download]) -> io::Result<LatchGuard> {
+/// Keeps downloads from being cancelled while others are fetched: sends their `messages` until the result is dropped.
+fn keep_alive(messages: Vec<impl Fn() + Send + 'static>, interval: Duration) -> io::Result<LatchGuard> {
     let (guard, ended) = LatchGuard::new();
-    let messages: Vec<_> = downloads.iter().map(Download::keep_alive).collect();
     if !messages.is_empty() {
         thread::Builder::new().name("quorate-backup".to_owned()).spawn(move || {
-            while !ended.wait(KEEP_ALIVE) {
+            while !ended.wait(interval) {
                 messages.iter().for_each(|send| send());
             }
         })?;
@@ -138,4 +137,19 @@ fn keep_alive(downloads: &[Download]) -> io::Result<LatchGuard> {
 
 fn not_taken(reason: impl Display) -> BackupError {
     BackupError::NotTaken(reason.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn downloads_are_kept_alive_until_the_guard_is_dropped() {
+        let (sender, sent) = std::sync::mpsc::channel();
+        let guard = keep_alive(vec![move || _ = sender.send(())], Duration::from_millis(1)).unwrap();
+        assert_eq!(sent.iter().take(3).count(), 3);
+        drop(guard);
+        // This ends only when the thread has.
+        sent.iter().for_each(drop);
+    }
 }
