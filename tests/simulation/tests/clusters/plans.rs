@@ -35,6 +35,9 @@ stored! {
     /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
     /// addresses, because a server began to look for its peers after its repair.
     damaged_server_misses_new_addresses,
+    /// With a low `max_applying_bytes`, the backlog of greedy clients was in the log and not with the applier. So the server
+    /// noticed no congestion.
+    held_back_entries_are_congestion,
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
     /// quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,

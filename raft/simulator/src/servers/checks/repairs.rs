@@ -38,7 +38,7 @@ pub(in crate::servers) struct Repairs {
     damaged: BTreeSet<(usize, Item)>,
     /// The last time at which a server was down, or may have been unable to reach another one.
     incomplete_at: Duration,
-    /// The same without the servers that have no data. While these cannot join, they give up and start again all the time.
+    /// The same without the servers that have no usable data. While these cannot join, they give up and start again all the time.
     copies_incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
     removed: BTreeSet<usize>,
@@ -94,7 +94,8 @@ impl Repairs {
         if has_faults || hosts.iter().any(is_down) {
             self.incomplete_at = self.context.now();
         }
-        if has_faults || hosts.iter().any(|host| is_down(host) && !matches!(host.directory, Directory::New)) {
+        if has_faults || hosts.iter().any(|host| is_down(host) && matches!(host.directory, Directory::Of(_)))
+        {
             self.copies_incomplete_at = self.context.now();
         }
         let is_removed = |at: &usize| {
