@@ -176,7 +176,7 @@ impl StorageWriter for DiskStorage {
         if !writer.staged.is_half_full() {
             return Ok(());
         }
-        match writer.background.failure() {
+        match writer.background.confirm_failure() {
             Some(failure) => Err(StorageError::Full(io::Error::new(io::ErrorKind::StorageFull, failure))),
             None => Ok(()),
         }

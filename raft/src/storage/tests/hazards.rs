@@ -374,6 +374,20 @@ fn hazard_08_a_confirmation_that_fills_half_of_a_segment_asks_for_the_next_one()
 }
 
 #[test]
+fn hazard_08_a_shortage_that_has_ended_unnoticed_is_not_reported() {
+    let (directory, files) = (directory(), Observed::default());
+    let mut storage = open_in(&files, directory.path()).unwrap();
+    files.fail_always("create spare", io::ErrorKind::StorageFull);
+    let mut index = 0;
+    while storage.log.writer().unwrap().background.failure().is_none() {
+        index += 1;
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+    }
+    files.fail_no_more();
+    storage.check_space().unwrap();
+}
+
+#[test]
 fn hazard_08_a_segment_without_successor_says_early_that_there_is_no_room() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();

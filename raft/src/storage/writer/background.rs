@@ -65,6 +65,8 @@ struct Spares {
     in_progress: bool,
     /// The shortage because of which the last attempt to make a spare file failed. Reset when one is ready.
     failure: Option<String>,
+    /// Whether a caller has learned of this shortage.
+    is_failure_reported: bool,
     /// The number in the name of the next spare file.
     next_number: u64,
 }
@@ -78,7 +80,13 @@ impl BackgroundWorker {
         ready: VecDeque<SpareFile>,
         next_number: u64,
     ) -> Self {
-        let spares = Mutex::new(Spares { ready, in_progress: false, failure: None, next_number });
+        let spares = Mutex::new(Spares {
+            ready,
+            in_progress: false,
+            failure: None,
+            is_failure_reported: false,
+            next_number,
+        });
         let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
         shared.check_free_space(segment_bytes);
         Self {
@@ -143,6 +151,20 @@ impl BackgroundWorker {
     pub(crate) fn failure(&self) -> Option<String> {
         let spares = self.runner.spares.lock();
         spares.failure.clone().filter(|_| spares.ready.is_empty())
+    }
+
+    /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log, the failed
+    /// attempt may be long ago.
+    pub(crate) fn confirm_failure(&self) -> Option<String> {
+        let mut spares = self.runner.spares.lock();
+        let has_failed = spares.failure.is_some() && spares.ready.is_empty();
+        let was_reported = std::mem::replace(&mut spares.is_failure_reported, has_failed);
+        let tries_again = has_failed && !was_reported && !std::mem::replace(&mut spares.in_progress, true);
+        drop(spares);
+        if tries_again {
+            self.runner.execute(Task::Prepare);
+        }
+        self.failure()
     }
 
     /// Returns the size of the spare files that are ready.
@@ -258,7 +280,10 @@ impl TaskRunner {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
         let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
         let error = prepared.as_ref().err();
-        self.spares.lock().failure = error.filter(|error| error.is_shortage()).map(ToString::to_string);
+        let mut spares = self.spares.lock();
+        spares.failure = error.filter(|error| error.is_shortage()).map(ToString::to_string);
+        spares.is_failure_reported &= spares.failure.is_some();
+        drop(spares);
         match error.filter(|error| !error.is_shortage() && !self.is_closing.load(Ordering::Relaxed)) {
             Some(error) => raise!(
                 self.shared.conditions,
