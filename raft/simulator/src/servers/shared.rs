@@ -68,6 +68,8 @@ pub(crate) struct Shared {
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     /// The first reply of a user's state to each command, by the group and the digest of all commands up to it.
     pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
+    /// The advice of a leader to update the program of a new server, from its name on.
+    pub(super) update_advice: Option<String>,
     /// The machines whose servers were last started with the earlier program.
     pub(super) earlier_programs: BTreeSet<IpAddr>,
     /// The greatest token with which a guard was held, by the ids of its cluster and its group.
@@ -216,6 +218,9 @@ impl Drain for TraceDrain {
         let warning = if record.level() == Level::Warning { record.msg().to_string() } else { String::new() };
         if warning.contains("cannot be read, and") {
             self.context.lock().damage_warnings.insert(host);
+        }
+        if let Some((_, advice)) = warning.split_once("of its state, and the program on") {
+            self.context.lock().update_advice = Some(advice.to_owned());
         }
         // The type is only named if the state is the problem. Without snapshots, a simulation would test much less.
         if warning.starts_with("cannot make a snapshot") && warning.contains("Ledger") {

@@ -70,7 +70,19 @@ fn an_idle_group_reaches_a_learner_that_starts_late() {
 #[ignore = "slow without optimization: `cargo test-simulations` runs it"]
 #[should_panic(expected = "end of a join after a failure is violated")]
 fn a_server_joins_while_a_state_on_disk_has_failed() {
-    let plan: Plan = include_str!("plans/join_after_failure.json").parse().unwrap();
-    let violation = (1..=200).find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
+    pass_with_many_seeds(&include_str!("plans/join_after_failure.json").parse().unwrap());
+}
+
+/// The same defect, for a server that was down while the others compacted their logs.
+#[test]
+#[ignore = "slow without optimization: `cargo test-simulations` runs it"]
+#[should_panic(expected = "end of a join after a failure is violated")]
+fn a_server_is_behind_while_a_state_on_disk_has_failed() {
+    pass_with_many_seeds(&include_str!("plans/lag_after_failure.json").parse().unwrap());
+}
+
+fn pass_with_many_seeds(plan: &Plan) {
+    let violation = (plan.seed..plan.seed + 200)
+        .find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
     assert!(violation.is_none(), "{}", violation.unwrap());
 }

@@ -133,9 +133,14 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
     })
 }
 
-/// Returns whether a new server waits for a snapshot that a state on disk cannot make, because it has failed.
+/// Returns whether a server waits for a snapshot that a state on disk cannot make, because it has failed. That is a new server,
+/// or one that has not reached the entry at which the main group has failed.
 pub(in crate::servers) fn is_join_stuck(hosts: &Hosts) -> bool {
-    hosts.context.is_on_disk()
-        && hosts.statuses().any(|status| !status.failures.is_empty())
-        && hosts.iter().any(|host| host.status().is_some() && !host.is_established)
+    let joins = hosts.statuses().any(|status| !status.failures.is_empty())
+        && hosts.iter().any(|host| host.status().is_some() && !host.is_established);
+    let failed_at = hosts.statuses().find_map(|status| Some(status.failures.get(&0)?.index));
+    let lags = |status: &Status| {
+        failed_at.is_some_and(|index| status.applied + 1 < index) && !status.failures.contains_key(&0)
+    };
+    hosts.context.is_on_disk() && (joins || hosts.statuses().any(|status| lags(&status)))
 }

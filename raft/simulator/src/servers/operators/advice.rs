@@ -63,6 +63,15 @@ const fn reports_damage(error: &ServerError) -> bool {
 }
 
 impl Operators {
+    /// Does what a leader logs about a server that has joined just before a new version: "start a later program there".
+    pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
+        let Some(advice) = self.context.lock().update_advice.take() else { return };
+        let is_named = |at: &usize| !hosts[*at].options.is_latest && advice.contains(&hosts[*at].address());
+        if let Some(at) = hosts.wanted().into_iter().find(is_named) {
+            hosts.install(at, true, self.reading_time());
+        }
+    }
+
     /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if that cause
     /// has affected the program that exits. Any other exit is a violation.
     pub(in crate::servers) fn follow_advice(

@@ -23,6 +23,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 impl Operators {
     pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts) {
+        self.follow_update_advice(hosts);
         let mut number = 0;
         while number < self.jobs.len() {
             let (now, job) = (self.context.now(), &mut self.jobs[number]);
