@@ -45,7 +45,7 @@ stored! {
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
     torn_write_waits_for_lost_voter,
-    /// The same after a failed sync, while a further server tries in vain to join.
+    /// One server lost its directory, and a failed sync cut off a write on another one. A new server could not join meanwhile.
     torn_write_waits_while_another_server_joins,
 }
 
