@@ -86,8 +86,6 @@ pub(super) struct Status {
     pub(super) differences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
-    /// The last index that the main group has applied.
-    pub(super) applied: u64,
     /// The groups whose timers are suspended.
     pub(super) suspended: Vec<usize>,
     /// The incarnation of each group that the program has started.
@@ -265,7 +263,6 @@ impl Program {
                 sessions: status.session_usage,
                 differences: self.server.differences(),
                 failures,
-                applied: core.applied.0,
                 suspended: self.server.suspended(),
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };

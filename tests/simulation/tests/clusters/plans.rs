@@ -1,7 +1,7 @@
 //! Executes plans that have once caused a violation, and that seeds seldom draw.
 //!
-//! A plan shows its bug only as long as the threads run in the same order. So each is kept only with a mutant that it
-//! catches, and `cargo mutants-check` tells when it no longer does.
+//! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back, then
+//! `cargo mutants-check` tells when the plan no longer shows it.
 
 use std::time::Duration;
 

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::repairs::check_repairs_last;
+use quorate::GroupId;
+
+use super::{copies::read_log, repairs::check_repairs_last};
 use crate::{
     plan::ClientRoute,
     servers::{
@@ -134,13 +136,17 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
 }
 
 /// Returns whether a server waits for a snapshot that a state on disk cannot make, because it has failed. That is a new server,
-/// or one that has not reached the entry at which the main group has failed.
+/// or one whose log of the main group ends before the leader's begins.
 pub(in crate::servers) fn is_join_stuck(hosts: &Hosts) -> bool {
     let joins = hosts.statuses().any(|status| !status.failures.is_empty())
         && hosts.iter().any(|host| host.status().is_some() && !host.is_established);
-    let failed_at = hosts.statuses().find_map(|status| Some(status.failures.get(&0)?.index));
-    let lags = |status: &Status| {
-        failed_at.is_some_and(|index| status.applied + 1 < index) && !status.failures.contains_key(&0)
-    };
-    hosts.context.is_on_disk() && (joins || hosts.statuses().any(|status| lags(&status)))
+    let main_log = |host: &Host| read_log(&host.machine.disk()).ok()?.groups.remove(&GroupId::MAIN);
+    let leader = hosts.leader_of(0).map(|at| &hosts[at]);
+    let failed_leader =
+        leader.filter(|host| host.status().is_some_and(|status| status.failures.contains_key(&0)));
+    let lags = failed_leader.and_then(main_log).is_some_and(|leader| {
+        let mut logs = hosts.iter().filter(|host| host.status().is_some()).filter_map(main_log);
+        logs.any(|log| log.entries.last().map_or(log.base, |entry| entry.id).index < leader.base.index)
+    });
+    hosts.context.is_on_disk() && (joins || lags)
 }

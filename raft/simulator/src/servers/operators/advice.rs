@@ -17,7 +17,7 @@ use crate::{
         api::Bootstrap,
         checks::repairs::Repairs,
         cluster::ServerCluster,
-        hosts::{Directory, Hosts},
+        hosts::{Directory, Host, Hosts},
         program::Exit,
     },
 };
@@ -29,6 +29,27 @@ const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::fro
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
+    /// Returns whether what the disk of `host` has done is a reason for this exit, whose message is `text`.
+    fn is_explained_by_disk(&self, text: &str, host: &Host, has_state_on_disk: bool) -> bool {
+        let history = &host.disk_history;
+        let has_failed = host.has_disk_fault() || (history.has_bad_block && text.contains("cannot write to"));
+        match self {
+            Self::Stopped(StopReason::Hung(_)) => history.has_stalled,
+            Self::Stopped(StopReason::Storage(_))
+                if text.contains("start this server again to repair it") =>
+            {
+                true
+            }
+            // `OnDiskStateMachine` says that an error of the user's database stops the server.
+            Self::Stopped(StopReason::State(_)) if has_state_on_disk && history.was_exhausted => true,
+            Self::Stopped(_) => self.blames_disk() && has_failed,
+            // A server that runs must wait for room and for descriptors. One that starts need not.
+            Self::NotStarted(_) | Self::GroupNotStarted(_) => {
+                self.blames_disk() && (has_failed || history.was_exhausted)
+            }
+        }
+    }
+
     /// Returns whether the error says that an operation on a file has failed.
     fn blames_disk(&self) -> bool {
         let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
@@ -116,31 +137,7 @@ impl Operators {
                 correct_addresses(hosts, at);
                 repairs.may_wait()
             }
-            Exit::Stopped(StopReason::Storage(_))
-                if text.contains("start this server again to repair it") =>
-            {
-                true
-            }
-            Exit::Stopped(StopReason::Hung(_)) => host.disk_history.has_stalled,
-            _ if exit.blames_disk() && host.has_disk_fault() => true,
-            // A server that runs must wait for room and for descriptors. One that starts need not.
-            Exit::NotStarted(_) | Exit::GroupNotStarted(_)
-                if exit.blames_disk() && host.disk_history.was_exhausted =>
-            {
-                true
-            }
-            // `OnDiskStateMachine` says that an error of the user's database stops the server.
-            Exit::Stopped(StopReason::State(_))
-                if self.context.is_on_disk() && host.disk_history.was_exhausted =>
-            {
-                true
-            }
-            _ if exit.blames_disk()
-                && host.disk_history.has_bad_block
-                && text.contains("cannot write to") =>
-            {
-                true
-            }
+            _ if exit.is_explained_by_disk(&text, host, self.context.is_on_disk()) => true,
             Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(hosts, at),
             _ => false,
         };
