@@ -35,7 +35,7 @@ use self::{
     voters::Electorate,
 };
 use crate::{
-    consensus::{Entry, LogIndex, Membership, NodeId, StorageError},
+    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
     health::{Conditions, Kind, raise},
     protocol::ReplicaSummary,
@@ -173,12 +173,6 @@ impl Repairer {
                     );
                     continue;
                 }
-                Step::RemoveSnapshot => {
-                    let unknown = || io::Error::other("the first members of the group are not known yet");
-                    log.remove_snapshot(&reader, peers.initial_members(group).ok_or_else(unknown)?)?;
-                    self.record(group, "its snapshot was removed, because its log has all entries");
-                    continue;
-                }
                 // The first answers only prove that no leader can commit the entry any more. The second ones prove that
                 // none has done so.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
@@ -271,8 +265,8 @@ impl Repairer {
         Ok(format!("a snapshot up to entry {} was", last.index))
     }
 
-    /// Replaces the snapshot with the one before it, if it is damaged. Returns `false` if that is damaged too, or if
-    /// neither this log nor another one has the entries that follow it.
+    /// Replaces a damaged snapshot with the one before it, or else with the initial state. Returns `false` if neither this
+    /// log nor another one has the entries that follow one of these.
     fn revert_snapshot(
         &self,
         log: &DiskLog,
@@ -281,8 +275,10 @@ impl Repairer {
         others: &Summaries,
         peers: &dyn Peers,
     ) -> bool {
-        let (own, previous) = (reader.summary(), reader.previous_snapshot());
-        let Some(previous) = previous.filter(|_| own.is_snapshot_damaged) else { return false };
+        let own = reader.summary();
+        if !own.is_snapshot_damaged {
+            return false;
+        }
         let fetch = |first| {
             // A log with the entry before this one's first also has the same earlier entries (§5.3).
             let mut sources =
@@ -292,8 +288,16 @@ impl Repairer {
                 .or_else(|| sources.find_map(|(from, _)| peers.entries(*from, group, first, own.base).ok()));
             Ok(entries.unwrap_or_default())
         };
-        let stored = self.store_snapshot(log, reader, 0, Export::of(previous), fetch);
-        stored.map(|what| self.record(group, &format!("{what} still on its disk"))).is_ok()
+        let revert = |state| self.store_snapshot(log, reader, 0, state, fetch).ok();
+        let initial = |membership| Export { last: EntryId::ZERO, membership, write: Box::new(|_| Ok(())) };
+        if let Some(what) = reader.previous_snapshot().map(Export::of).and_then(revert) {
+            self.record(group, &format!("{what} still on its disk"));
+        } else if peers.initial_members(group).map(initial).and_then(revert).is_some() {
+            self.record(group, "its snapshot was removed, because all entries are still there");
+        } else {
+            return false;
+        }
+        true
     }
 
     fn record_fetch(&self, group: GroupId, own: &LogSummary, what: &str) {

@@ -27,8 +27,6 @@ pub(super) enum Step {
         from: NodeId,
         least: u64,
     },
-    /// Removes the snapshot of a log that still has all entries.
-    RemoveSnapshot,
     /// Removes the entry with this index and term, and all later ones.
     Discard(u64, u64, Evidence),
     /// The text says what is missing.
@@ -104,8 +102,6 @@ fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let older = others.iter().find(|(_, other)| own.damaged.is_empty() && reaches_log(other));
     if let Some(fetch) = fetch_state(own.base.max(1), others) {
         fetch
-    } else if own.base == 0 {
-        Step::RemoveSnapshot
     } else if let Some((from, other)) = older {
         Step::FetchSnapshot { from: *from, least: other.state }
     } else {

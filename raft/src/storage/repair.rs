@@ -261,7 +261,7 @@ impl DiskLog {
 
     /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
     /// stay if the log has its `last` one (§7). If the copy ends before the log begins, `entries` are those in between, up
-    /// to the base. The group must not be open.
+    /// to the base. If `last` is zero, the group continues without a snapshot. The group must not be open.
     pub(crate) fn replace_snapshot(
         &self,
         group: &DiskReader,
@@ -289,7 +289,9 @@ impl DiskLog {
             };
             require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing")?;
         }
-        snapshot::save(shared, log, last, &membership, write).map_err(OpenError::into_retryable)?;
+        if last != EntryId::ZERO {
+            snapshot::save(shared, log, last, &membership, write).map_err(OpenError::into_retryable)?;
+        }
         let mut writer = self.writer_of(log)?;
         let (before, replica, old, is_contained) = {
             let state = log.state.read();
@@ -311,29 +313,6 @@ impl DiskLog {
             writer.write_alone(|writer| writer.stage(frame, entries.iter()))?;
         }
         self.forget_damaged_snapshot(log, old);
-        Ok(())
-    }
-
-    /// Lets a group continue without a snapshot. Its log must begin with the first entry, before which it had these members.
-    /// The group must not be open.
-    pub(crate) fn remove_snapshot(
-        &self,
-        group: &DiskReader,
-        membership: Membership,
-    ) -> Result<(), StorageError> {
-        let log = &group.group;
-        let mut writer = self.writer_of(log)?;
-        let (hard_state, mark) = {
-            let state = log.state.read();
-            (state.hard_state, state.mark.clone())
-        };
-        require(!log.is_open() && mark.base == EntryId::ZERO, "the snapshot is needed")?;
-        writer.write_compaction(
-            log,
-            hard_state,
-            Mark { replica: mark.replica, membership, ..Mark::default() },
-        )?;
-        self.forget_damaged_snapshot(log, mark.snapshot);
         Ok(())
     }
 

@@ -197,7 +197,7 @@ fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
 
 #[test]
 fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
-    let mut own = Server::open(&compacted(1, 6, 5, 2).damaged("state 5"));
+    let mut own = Server::open(&compacted(1, 6, 5, 2).damaged("state 5").damaged("3@1"));
     assert!(
         own.repair(&others([&Server::open(&compacted(2, 2, 2, 0))]))
             .unwrap()
@@ -244,7 +244,7 @@ fn the_previous_snapshot_replaces_a_damaged_one_unless_it_is_damaged_too() {
             ("3@1 4@1 5@1 6@1", "<state 2>", 5)
         );
     }
-    let mut both = Server::open(&with_two_snapshots(1, 3).damaged("state 2"));
+    let mut both = Server::open(&with_two_snapshots(1, 3).damaged("state 2").damaged("1@1"));
     assert!(both.repair(&others([])).unwrap().contains("its snapshot is damaged"));
 }
 
@@ -273,6 +273,22 @@ fn entries_that_the_own_snapshot_contains_need_no_other_server() {
     let mut own = Server::open(&compacted(1, 6, 5, 4).damaged("3@1"));
     assert_eq!(own.repair(&others([])), None);
     assert_eq!(Server::open(&own.image()).held(), "4@1 5@1 6@1");
+}
+
+/// The other server has no snapshot, and cannot make one if its state has failed.
+#[test]
+fn a_compacted_log_without_an_intact_snapshot_is_applied_from_the_beginning() {
+    let image = || compacted(1, 4, 3, 0).damaged("state 3");
+    let other = Server::open(&Image::with_terms(2, true, &[1; 3], 1));
+    for (image, others) in [(image(), others([])), (image().damaged("2@1"), others([&other]))] {
+        let mut own = Server::open(&image);
+        assert_eq!(own.repair(&others), None);
+        let again = Server::open(&own.image());
+        assert_eq!(
+            (&*again.held(), again.summary().snapshot, again.summary().commit),
+            ("1@1 2@1 3@1 4@1", 0, 3)
+        );
+    }
 }
 
 #[test]
