@@ -55,7 +55,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
 }
 
-/// A type of file. Its header is `magic version length checksum value`.
+/// A type of file. Its header is `magic version length checksum value`. The checksum begins with the version, so that damage
+/// is not taken for another format.
 pub(crate) struct FileType {
     pub(crate) magic: [u8; 8],
     pub(crate) version: u32,
@@ -68,7 +69,8 @@ impl FileType {
 
     pub(crate) fn encode_header(&self, value: &impl Serialize) -> Vec<u8> {
         let value = encode(value);
-        let fields = [self.version, u32::try_from(value.len()).unwrap_or(u32::MAX), checksum(0, &value)];
+        let fields =
+            [self.version, u32::try_from(value.len()).unwrap_or(u32::MAX), checksum(self.version, &value)];
         [&self.magic, fields.map(u32::to_le_bytes).as_flattened(), &value].concat()
     }
 
@@ -83,13 +85,15 @@ impl FileType {
         let prefix = read(file, path, offset, Self::PREFIX_BYTES.into())?;
         let [version, length, sum] =
             prefix.strip_prefix(&self.magic).and_then(integers).ok_or_else(damaged)?;
+        let start = offset + u64::from(Self::PREFIX_BYTES);
+        let bytes = read(file, path, start, length.min(Self::VALUE_BYTES_MAX).into())?;
+        if checksum(version, &bytes) != sum {
+            return Err(damaged());
+        }
         if version != self.version {
             return Err(OpenError::Version { path: path.to_owned(), found: version, known: self.version });
         }
-        let start = offset + u64::from(Self::PREFIX_BYTES);
-        let bytes = read(file, path, start, length.min(Self::VALUE_BYTES_MAX).into())?;
-        let value = (checksum(0, &bytes) == sum).then(|| decode(&bytes)).flatten().ok_or_else(damaged)?;
-        Ok((value, start + u64::from(length)))
+        Ok((decode(&bytes).ok_or_else(damaged)?, start + u64::from(length)))
     }
 }
 
@@ -101,5 +105,30 @@ pub(crate) fn read(file: &dyn File, path: &Path, offset: u64, length: u64) -> Re
             Err(Damage::new(path, offset, "the file is cut short").into())
         }
         read => read.map(|()| bytes).context("read", path),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{OpenMode, file_system};
+
+    #[test]
+    fn a_damaged_version_is_not_taken_for_another_format() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let of_version = |version| FileType { magic: *b"ANY TYPE", version };
+        let read = |header: &[u8]| {
+            std::fs::write(&path, header).unwrap();
+            of_version(4).read_header::<u64>(&*file_system().open(&path, OpenMode::Read).unwrap(), &path, 0)
+        };
+        assert!(matches!(
+            read(&of_version(5).encode_header(&7_u64)),
+            Err(OpenError::Version { found: 5, .. })
+        ));
+        let mut header = of_version(4).encode_header(&7_u64);
+        assert_eq!(read(&header).unwrap().0, 7);
+        header[8] ^= 1;
+        assert!(matches!(read(&header), Err(OpenError::Damaged(_))));
     }
 }
