@@ -26,7 +26,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    env::sync::Mutex,
+    env::{is_out_of_descriptors, sync::Mutex},
     group::GroupId,
     metadata::{Call, codec},
     storage::{FileSystem, OpenMode},
@@ -82,7 +82,13 @@ pub(crate) struct AbortTracker {
 
 impl Applying {
     pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
-        let bytes = atomic_file::read(&*files, &path).unwrap_or_default();
+        let bytes = atomic_file::read(&*files, &path).unwrap_or_else(|error| {
+            if !is_out_of_descriptors(&error) {
+                // A page that cannot be read cannot be written in parts either, so only a new file can hold marks.
+                let _removed = files.remove(&path);
+            }
+            Vec::new()
+        });
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
             let (group, applied, mark) = codec::decode(value.get(..usize::from(*length))?).ok()?;

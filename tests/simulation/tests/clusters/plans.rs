@@ -32,6 +32,9 @@ macro_rules! stored {
 }
 
 stored! {
+    /// A page of the file `applying` could not be read, and so no mark could be written. A command that aborts the process was
+    /// never found, and the server crashed again and again.
+    abort_with_an_unreadable_file_of_marks,
     /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
     /// addresses, because a server began to look for its peers after its repair.
     damaged_server_misses_new_addresses,
