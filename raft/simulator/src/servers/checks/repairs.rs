@@ -36,7 +36,7 @@ pub(in crate::servers) struct Repairs {
     check_at: Option<Duration>,
     /// What was damaged at that time.
     damaged: BTreeSet<(usize, Item)>,
-    /// The last time at which a server was down, or may have been unable to reach another one.
+    /// The last time at which a server was down, or may have been unable to reach another one or to give it a copy.
     incomplete_at: Duration,
     /// The same without the servers that have no usable data. While these cannot join, they give up and start again all the time.
     copies_incomplete_at: Duration,
@@ -91,7 +91,10 @@ impl Repairs {
     pub(in crate::servers) fn tick(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let is_down = |host: &Host| host.is_wanted && host.running.is_none();
         let has_faults = !hosts.is_without_faults() || hosts.network.has_foreign_servers();
-        if has_faults || hosts.iter().any(is_down) {
+        // A state on disk that has failed makes no snapshot, which may be the only copy of compacted entries.
+        let withholds_state =
+            self.context.is_on_disk() && hosts.statuses().any(|status| status.failures.contains_key(&0));
+        if has_faults || withholds_state || hosts.iter().any(is_down) {
             self.incomplete_at = self.context.now();
         }
         if has_faults || hosts.iter().any(|host| is_down(host) && matches!(host.directory, Directory::Of(_)))
