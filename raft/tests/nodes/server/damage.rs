@@ -170,7 +170,10 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
         })
     };
     assert!(await_problems().contains("keep its data"));
-    assert!(log.count("has committed entries which the leader lacks") >= 2);
+    // Another thread writes the log lines.
+    eventually("both sides log it", || {
+        (log.count("has committed entries which the leader lacks") >= 2).then_some(())
+    });
     // Now the leader compacts its log, and sends a snapshot.
     for _ in 0..200 {
         two.call(add(&long(0))).unwrap();
