@@ -108,7 +108,7 @@ fn commit(leader: &Handle<Counter>, run: &mut Run) -> Result<(), Box<dyn Error>>
 /// Proposes a command; how long it took, and whether it was applied, comes through the channel.
 fn propose(leader: &Handle<Counter>, done: &Sender<(Duration, bool)>) {
     let (begin, done) = (Instant::now(), done.clone());
-    leader.propose_with(Bytes::from_static(&[7; COMMAND_BYTES]), move |outcome| {
+    leader.propose(Bytes::from_static(&[7; COMMAND_BYTES])).on_done(move |outcome| {
         // Nobody listens any more if the bench has failed.
         let _end = done.send((begin.elapsed(), matches!(outcome, Outcome::Applied(_))));
     });

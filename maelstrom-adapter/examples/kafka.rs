@@ -5,14 +5,14 @@
 //! requests, with the consensus protocol Raft. Then each of them assigns the same offsets. An acknowledged message is
 //! stored on a majority of the nodes, so it survives the loss of the others.
 //!
-//! A poll changes nothing, so it needs no place in that order and is answered by `look`. This saves most of the
+//! A poll changes nothing, so it needs no place in that order and is answered by `query`. This saves most of the
 //! messages between nodes, because clients read more often than they write.
 //!
 //! `cargo workbench test -w kafka --rate 100 --time-limit 30 --nemesis partition,kill`
 
 use std::collections::HashMap;
 
-use maelstrom_adapter::Replicated;
+use maelstrom_adapter::{Replicated, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -46,7 +46,7 @@ impl Logs {
 
 impl Replicated for Logs {
     type Command = Request;
-    type Reply = maelstrom::Result<Value>;
+    type Reply = Result<Value>;
 
     fn apply(&mut self, request: Request) -> Self::Reply {
         match request {
@@ -61,7 +61,7 @@ impl Replicated for Logs {
                     *committed = offset.max(*committed);
                 }
             }
-            // These are answered by `look`.
+            // These are answered by `query`.
             Request::Poll { .. } | Request::ListCommittedOffsets { .. } => {}
         }
         Ok(json!({}))
@@ -84,6 +84,6 @@ impl Replicated for Logs {
     }
 }
 
-fn main() -> maelstrom::Result {
+fn main() -> Result {
     maelstrom_adapter::run(Logs::default())
 }

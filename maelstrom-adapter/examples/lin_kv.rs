@@ -6,15 +6,14 @@
 //! A majority of the nodes is enough for that. Nodes without a majority wait, and give no answer rather than an old
 //! one.
 //!
-//! Reads change nothing, so they need no place in that order and are answered by `look`. The node only asks a majority
+//! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks a majority
 //! whether its state is current.
 //!
 //! `cargo workbench test -w lin-kv --rate 100 --time-limit 30 --nemesis partition,kill`
 
 use std::collections::HashMap;
 
-use maelstrom::{Error, ErrorCode};
-use maelstrom_adapter::Replicated;
+use maelstrom_adapter::{Error, ErrorCode, Replicated, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -43,7 +42,7 @@ struct Store {
 }
 
 impl Store {
-    fn read(&self, key: &Value) -> maelstrom::Result<&Value> {
+    fn read(&self, key: &Value) -> Result<&Value> {
         let missing = || Error::new(ErrorCode::KeyDoesNotExist, format!("there is no key {key}"));
         self.values.get(key).ok_or_else(missing)
     }
@@ -51,11 +50,11 @@ impl Store {
 
 impl Replicated for Store {
     type Command = Request;
-    type Reply = maelstrom::Result<Value>;
+    type Reply = Result<Value>;
 
     fn apply(&mut self, request: Request) -> Self::Reply {
         match request {
-            // This is answered by `look`.
+            // This is answered by `query`.
             Request::Read { .. } => {}
             Request::Write { key, value } => drop(self.values.insert(key, value)),
             Request::Cas { key, from, to, create_if_not_exists } => {
@@ -79,6 +78,6 @@ impl Replicated for Store {
     }
 }
 
-pub(crate) fn main() -> maelstrom::Result {
+pub(crate) fn main() -> Result {
     maelstrom_adapter::run(Store::default())
 }

@@ -6,14 +6,14 @@
 //! for that. Here, the transactions really run one after another: the nodes agree on one order of all transactions,
 //! with the consensus protocol Raft, and each node executes them in this order. No transaction ever has to be aborted.
 //!
-//! Transactions that only read need no place in that order. They are answered by `look`, after a majority has confirmed
+//! Transactions that only read need no place in that order. They are answered by `query`, after a majority has confirmed
 //! that this node's state is current.
 //!
 //! `cargo workbench test -w txn-list-append --rate 100 --time-limit 30 --nemesis partition,kill`
 
 use std::collections::HashMap;
 
-use maelstrom_adapter::Replicated;
+use maelstrom_adapter::{Replicated, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ struct Lists(HashMap<Value, Vec<Value>>);
 
 impl Replicated for Lists {
     type Command = Request;
-    type Reply = maelstrom::Result<Value>;
+    type Reply = Result<Value>;
 
     fn apply(&mut self, request: Request) -> Self::Reply {
         let Request::Txn { mut txn } = request;
@@ -64,6 +64,6 @@ impl Replicated for Lists {
     }
 }
 
-fn main() -> maelstrom::Result {
+fn main() -> Result {
     maelstrom_adapter::run(Lists::default())
 }

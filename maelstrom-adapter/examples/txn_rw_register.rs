@@ -11,7 +11,7 @@
 
 use std::collections::HashMap;
 
-use maelstrom_adapter::Replicated;
+use maelstrom_adapter::{Replicated, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ struct Registers(HashMap<Value, Value>);
 
 impl Replicated for Registers {
     type Command = Request;
-    type Reply = maelstrom::Result<Value>;
+    type Reply = Result<Value>;
 
     fn apply(&mut self, request: Request) -> Self::Reply {
         let Request::Txn { mut txn } = request;
@@ -64,6 +64,6 @@ impl Replicated for Registers {
     }
 }
 
-fn main() -> maelstrom::Result {
+fn main() -> Result {
     maelstrom_adapter::run(Registers::default())
 }

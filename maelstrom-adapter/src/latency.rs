@@ -54,6 +54,11 @@ impl Latency {
         self.round_trips.push_back(round_trip);
     }
 
+    /// Returns whether another node was heard, but the first answer is still on its way.
+    pub(crate) fn is_measuring(&self) -> bool {
+        self.round_trips.is_empty() && self.heard.iter().any(Option::is_some)
+    }
+
     /// Returns how long a message and its answer usually take. This is zero until the first answer has arrived.
     pub(crate) fn round_trip(&self) -> Duration {
         let mut sorted = Vec::from(self.round_trips.clone());

@@ -6,23 +6,24 @@
 //! single one, and each request is a transaction.
 //!
 //! ```no_run
-//! use maelstrom_adapter::Replicated;
-//! use serde::{Deserialize, Serialize};
-//! use serde_json::{Value, json};
+//! use maelstrom_adapter::serde::{Deserialize, Serialize};
+//! use maelstrom_adapter::serde_json::{Value, json};
+//! use maelstrom_adapter::{Replicated, Result};
 //!
 //! #[derive(Serialize, Deserialize)]
-//! #[serde(tag = "type", rename_all = "snake_case")]
+//! #[serde(crate = "maelstrom_adapter::serde", tag = "type", rename_all = "snake_case")]
 //! enum Request {
 //!     Add { delta: i64 },
 //!     Read {},
 //! }
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
+//! #[serde(crate = "maelstrom_adapter::serde")]
 //! struct Counter(i64);
 //!
 //! impl Replicated for Counter {
 //!     type Command = Request;
-//!     type Reply = maelstrom::Result<Value>;
+//!     type Reply = Result<Value>;
 //!
 //!     fn apply(&mut self, request: Request) -> Self::Reply {
 //!         match request {
@@ -33,10 +34,12 @@
 //!     }
 //! }
 //!
-//! fn main() -> maelstrom::Result {
+//! fn main() -> Result {
 //!     maelstrom_adapter::run(Counter::default())
 //! }
 //! ```
+//!
+//! If your package depends on `serde` itself, leave out `crate = …`.
 //!
 //! # Read-only requests
 //! By default, every request is written to the log of all nodes. If a request changes nothing, this is not necessary:
@@ -53,7 +56,7 @@
 //! # struct Counter(i64);
 //! # impl Replicated for Counter {
 //! #     type Command = Request;
-//! #     type Reply = maelstrom::Result<Value>;
+//! #     type Reply = maelstrom_adapter::Result<Value>;
 //! #     fn apply(&mut self, _: Request) -> Self::Reply { Ok(json!({})) }
 //! fn query(&self, request: &Request) -> Option<Self::Reply> {
 //!     match request {
@@ -111,8 +114,11 @@ use serde::Serialize;
 /// This is only public for the crash test of the repository.
 #[doc(hidden)]
 pub use lossy_file_system::LossyFileSystem;
+pub use maelstrom::{Error, ErrorCode, Result};
 pub use options::{LogLevel, NodeOptions};
 pub use quorate::Replicated;
+pub use serde;
+pub use serde_json;
 use service::Service;
 
 /// A replicated Maelstrom node, which reads and writes lines of JSON on stdin and stdout.
@@ -129,9 +135,9 @@ struct CommandLine {
 ///
 /// # Errors
 /// Fails if the options contradict each other, if stdin or stdout fails, or if the node cannot continue.
-pub fn run<S, A>(state: S) -> maelstrom::Result
+pub fn run<S, A>(state: S) -> Result
 where
-    S: Replicated<Reply = maelstrom::Result<A>>,
+    S: Replicated<Reply = Result<A>>,
     A: Serialize + Send,
 {
     run_on(state, CommandLine::parse().options, io::stdin(), io::stdout())
@@ -147,9 +153,9 @@ pub fn run_on<S, A>(
     options: NodeOptions,
     input: impl Read + Send + 'static,
     output: impl Write + Send + 'static,
-) -> maelstrom::Result
+) -> Result
 where
-    S: Replicated<Reply = maelstrom::Result<A>>,
+    S: Replicated<Reply = Result<A>>,
     A: Serialize + Send,
 {
     options.validate()?;

@@ -78,6 +78,10 @@ struct Content {
 }
 
 impl FileSystem for LossyFileSystem {
+    fn absolute(&self, path: &Path) -> PathBuf {
+        LocalFileSystem.absolute(path)
+    }
+
     fn create_directories(&self, path: &Path) -> io::Result<()> {
         LocalFileSystem.create_directories(path)
     }

@@ -17,14 +17,15 @@ const TIMER_INTERVAL: Duration = Duration::from_millis(25);
 #[derive(Default)]
 pub(crate) struct OpenRequests {
     requests: Mutex<BTreeMap<u64, Request>>,
+    /// How long clients wait. This holds for the open requests too, because the first ones arrive before it is known.
+    timeout: Mutex<Duration>,
     emptied: Condvar,
 }
 
 struct Request {
     client: ReturnAddress,
-    /// When the client gets an error, unless the result is known by then.
-    deadline: Instant,
-    /// Whether it was passed to Raft as a command, so that it may take effect.
+    arrived: Instant,
+    /// Whether Raft has it as a command, so that it may take effect.
     is_proposed: bool,
 }
 
@@ -40,12 +41,22 @@ impl OpenRequests {
         thread::Builder::new().name("timeouts".to_owned()).spawn(timer).map(drop)
     }
 
-    /// Adds a request whose client waits for `timeout`. No other request may have had this `id`.
-    pub(crate) fn insert(&self, id: u64, client: ReturnAddress, timeout: Duration) {
-        // The error must be on its way before the client gives up, even if the timer is late.
-        let (client, deadline) =
-            (client.with_timeout(timeout / 100 * 97), Instant::now() + timeout / 100 * 88);
-        self.requests.lock().insert(id, Request { client, deadline, is_proposed: false });
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
+        *self.timeout.lock() = timeout;
+    }
+
+    /// Adds a request. No other request may have had this `id`.
+    pub(crate) fn insert(&self, id: u64, client: ReturnAddress) {
+        self.requests.lock().insert(id, Request { client, arrived: Instant::now(), is_proposed: false });
+    }
+
+    /// Returns how long it is until a request gets an error, unless it is answered.
+    pub(crate) fn time_left(&self, id: u64) -> Duration {
+        let timeout = *self.timeout.lock();
+        self.requests
+            .lock()
+            .get(&id)
+            .map_or(Duration::ZERO, |request| request.time_left(timeout, Instant::now()))
     }
 
     /// Must be called before a request is proposed. If this returns false, the client was told that the request has no
@@ -63,7 +74,8 @@ impl OpenRequests {
         }
         // The answer is encoded by code of the user, which may be slow.
         drop(requests);
-        request.client.answer(answer);
+        let timeout = *self.timeout.lock();
+        request.answer(answer, timeout);
     }
 
     /// Waits until all requests are answered, but no longer than `timeout`.
@@ -73,11 +85,12 @@ impl OpenRequests {
 
     /// Answers the requests whose clients will soon give up.
     fn expire(&self, now: Instant) {
+        let timeout = *self.timeout.lock();
         let mut requests = self.requests.lock();
         requests.retain(|_, request| {
-            let is_due = now >= request.deadline;
+            let is_due = request.time_left(timeout, now).is_zero();
             if is_due {
-                request.client.answer::<()>(&Err(request.timeout_error()));
+                request.answer::<()>(&Err(request.timeout_error()), timeout);
             }
             !is_due
         });
@@ -88,6 +101,16 @@ impl OpenRequests {
 }
 
 impl Request {
+    /// The error must be on its way before the client gives up, even if the timer is late.
+    fn time_left(&self, timeout: Duration, now: Instant) -> Duration {
+        (timeout / 100 * 88).saturating_sub(now.saturating_duration_since(self.arrived))
+    }
+
+    fn answer<A: Serialize>(&self, answer: &Result<A>, timeout: Duration) {
+        let client_waits = (timeout / 100 * 97).saturating_sub(self.arrived.elapsed());
+        self.client.clone().with_timeout(client_waits).answer(answer);
+    }
+
     fn timeout_error(&self) -> Error {
         if self.is_proposed {
             Error::new(
@@ -124,7 +147,8 @@ mod tests {
 
         fn receive(&mut self, message: &Message<'_>) {
             let id = message.kind().parse().unwrap();
-            self.0.insert(id, message.return_address().unwrap(), 100 * PERCENT);
+            self.0.set_timeout(100 * PERCENT);
+            self.0.insert(id, message.return_address().unwrap());
         }
 
         fn end(&mut self) {
@@ -158,5 +182,16 @@ mod tests {
             (1..=3).for_each(|id| requests.answer(id, &Ok(())));
         });
         assert_eq!(answers, json!([[1, null], [2, 13], [3, 11]]));
+    }
+
+    #[test]
+    fn longer_timeout_holds_for_requests_that_are_open() {
+        let answers = answers(|requests| {
+            requests.set_timeout(250 * PERCENT);
+            requests.expire(Instant::now() + 200 * PERCENT);
+            requests.answer(1, &Ok(()));
+            requests.expire(Instant::now() + 230 * PERCENT);
+        });
+        assert_eq!(answers, json!([[1, null], [2, 11], [3, 11]]));
     }
 }

@@ -122,19 +122,28 @@ impl NodeOptions {
 
     /// Returns the options of the runtime.
     pub(crate) fn runtime(&self) -> Options {
-        let request_timeout =
-            self.election_timeout().saturating_mul(REQUEST_TIMEOUT).max(REQUEST_TIMEOUT_MIN);
         Options {
             tick: Duration::from_millis(self.tick_ms),
-            request_timeout: Some(request_timeout),
+            request_timeout: Some(self.request_timeout()),
             compact_after_bytes: self.compact_after_bytes,
             keep_entries: self.keep_entries,
             ..Options::default()
         }
     }
 
-    /// Returns how long a client waits for its answer, if a round trip between two nodes takes this time.
-    pub(crate) fn client_timeout(&self, round_trip: Duration) -> Duration {
+    fn request_timeout(&self) -> Duration {
+        self.election_timeout().saturating_mul(REQUEST_TIMEOUT).max(REQUEST_TIMEOUT_MIN)
+    }
+
+    /// Returns how long the runtime lets a request wait for a leader.
+    pub(crate) fn leader_timeout(&self) -> Duration {
+        self.request_timeout() / 5
+    }
+
+    /// Returns how long a client waits for its answer, if a round trip between two nodes takes this time. If that is not
+    /// known yet, assumes the slowest network in which there can be a leader.
+    pub(crate) fn client_timeout(&self, round_trip: Option<Duration>) -> Duration {
+        let round_trip = round_trip.unwrap_or_else(|| self.election_timeout());
         Duration::from_millis(self.client_timeout_ms).max(round_trip / 2 * 10)
     }
 
@@ -217,7 +226,7 @@ mod tests {
         let Options { tick, request_timeout, .. } = options.runtime();
         for (latency, of_maelstrom) in [(0, 1000), (100, 1000), (120, 1200), (250, 2500)] {
             let round_trip = Duration::from_millis(2 * latency);
-            let timeout = options.client_timeout(round_trip);
+            let timeout = options.client_timeout(Some(round_trip));
             assert_eq!(timeout, Duration::from_millis(of_maelstrom));
             assert!(request_timeout >= Some(timeout));
             assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");

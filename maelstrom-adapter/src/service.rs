@@ -7,7 +7,7 @@ use bytes::Bytes;
 use maelstrom::raw::{Handler, Message, Outbox, ReturnAddress};
 use maelstrom::{Error, ErrorCode, Result};
 use quorate::runtime::{Handle, Node, Outcome, RefusalReason};
-use quorate::{Envelope, MemStorage, Replicated, SnapshotStatus, StorageWriter};
+use quorate::{Envelope, Inbox as _, MemStorage, Replicated, SnapshotStatus, StorageWriter};
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 
@@ -17,7 +17,7 @@ use crate::{
     log_names::with_names,
     open_requests::OpenRequests,
     options::NodeOptions,
-    state_machine::{Guarded, unless_it_panics},
+    state_machine::{PanicSafe, unless_it_panics},
     transport::{Arrival, Links, PeerError, PeerTransport},
 };
 
@@ -42,8 +42,8 @@ pub(crate) struct Service<S: Replicated> {
 struct Member<S: Replicated> {
     links: Arc<Links>,
     outbox: Outbox,
-    node: Node<Guarded<S>>,
-    handle: Handle<Guarded<S>>,
+    node: Node<PanicSafe<S>>,
+    handle: Handle<PanicSafe<S>>,
     /// Messages of other nodes that arrived together.
     arrived: Vec<Envelope>,
 }
@@ -88,12 +88,13 @@ impl<S: Replicated> Service<S> {
         let node = Node::start(
             self.options.config(id, seed, life),
             self.options.runtime(),
-            Guarded::new(self.state.clone()),
+            PanicSafe::new(self.state.clone()),
             storage,
             PeerTransport::new(links.clone(), outbox.clone(), logger.clone()),
             logger,
         );
         let node = node.map_err(|error| crash(&error))?;
+        self.requests.set_timeout(self.options.client_timeout(links.round_trip()));
         self.requests.start_timer().map_err(|error| crash(&error))?;
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
@@ -112,24 +113,23 @@ impl<S: Replicated> Service<S> {
         S: Replicated<Reply = Result<A>>,
         A: Serialize,
     {
-        let Some(Member { handle, links, .. }) = &self.member else { return };
+        let Some(Member { handle, .. }) = &self.member else { return };
         let command = match quorate::typed::encode(request) {
             Ok(command) => command,
             Err(error) => return client.answer::<()>(&Err(crash(&error))),
         };
-        let round_trip = links.round_trip();
         self.request_count += 1;
-        let (requests, id) = (self.requests.clone(), self.request_count);
-        requests.insert(id, client, self.options.client_timeout(round_trip));
+        self.requests.insert(self.request_count, client);
+        let (handle, requests, leader_timeout) =
+            (handle.clone(), self.requests.clone(), self.options.leader_timeout());
+        let open = OpenRequest { id: self.request_count, command, handle, requests, leader_timeout };
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
-        let is_query = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
-        if is_query {
-            query(handle, command, requests, id);
+        if unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false) {
+            open.query();
         } else {
-            propose(handle, command, requests, id);
+            open.propose();
         }
-        self.warn_if_too_slow(round_trip);
     }
 
     /// A new leader steps down if its followers cannot answer within an election timeout.
@@ -198,10 +198,11 @@ where
     /// Returns why the node has stopped, if it has.
     fn end_batch(&mut self) -> Result {
         let Some(member) = &mut self.member else { return Ok(()) };
-        if !member.arrived.is_empty() {
-            member.handle.deliver_many(member.arrived.drain(..));
-        }
-        member.handle.stop_reason().map_or(Ok(()), |reason| Err(crash(&reason)))
+        member.arrived.drain(..).for_each(|envelope| member.handle.deliver(envelope));
+        let (round_trip, stop_reason) = (member.links.round_trip(), member.handle.stop_reason());
+        self.requests.set_timeout(self.options.client_timeout(round_trip));
+        self.warn_if_too_slow(round_trip.unwrap_or_default());
+        stop_reason.map_or(Ok(()), |reason| Err(crash(&reason)))
     }
 
     /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
@@ -221,28 +222,50 @@ where
     }
 }
 
-/// Answers a request from the node's state, after a majority has confirmed that it is current.
-fn query<S, A>(handle: &Handle<Guarded<S>>, command: Bytes, requests: Arc<OpenRequests>, id: u64)
-where
-    S: Replicated<Reply = Result<A>>,
-    A: Serialize,
-{
-    let then = handle.clone();
-    handle.query_with(command.clone(), move |outcome| match result(outcome).transpose() {
-        Some(reply) => requests.answer(id, &reply.flatten()),
-        // With the current state, the request is not read-only.
-        None => propose(&then, command, requests, id),
-    });
+/// A request on its way through the main loop.
+struct OpenRequest<S: Replicated> {
+    id: u64,
+    command: Bytes,
+    handle: Handle<PanicSafe<S>>,
+    requests: Arc<OpenRequests>,
+    leader_timeout: Duration,
 }
 
-/// Lets all nodes execute a request.
-fn propose<S, A>(handle: &Handle<Guarded<S>>, command: Bytes, requests: Arc<OpenRequests>, id: u64)
-where
-    S: Replicated<Reply = Result<A>>,
-    A: Serialize,
-{
-    if requests.begin_proposal(id) {
-        handle.propose_with(command, move |outcome| requests.answer(id, &result(outcome).flatten()));
+impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
+    /// Answers it from the node's state, after a majority has confirmed that this is current.
+    fn query(self) {
+        let begin = Instant::now();
+        self.handle.query(self.command.clone()).on_done(move |outcome| {
+            if self.tries_again(&outcome, begin) {
+                return self.query();
+            }
+            match result(outcome).transpose() {
+                Some(reply) => self.requests.answer(self.id, &reply.flatten()),
+                // With the current state, the request is not read-only.
+                None => self.propose(),
+            }
+        });
+    }
+
+    /// Lets all nodes execute it.
+    fn propose(self) {
+        if !self.requests.begin_proposal(self.id) {
+            return;
+        }
+        let begin = Instant::now();
+        self.handle.propose(self.command.clone()).on_done(move |outcome| {
+            if self.tries_again(&outcome, begin) {
+                return self.propose();
+            }
+            self.requests.answer(self.id, &result(outcome).flatten());
+        });
+    }
+
+    /// Returns whether the request has waited in vain since `begin`, has had no effect, and has the time to wait again.
+    fn tries_again<T>(&self, outcome: &Outcome<T>, begin: Instant) -> bool {
+        matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader)
+            && begin.elapsed() > self.leader_timeout / 2
+            && self.requests.time_left(self.id) > self.leader_timeout
     }
 }
 

@@ -1,52 +1,55 @@
 //! The state machine that contains a replicated state.
 
+use std::cell::RefCell;
 use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
+use parking_lot::Mutex;
 use quorate::typed::{decode, decode_command, encode};
 use quorate::{ApplyError, LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
 
-/// The backup of the state is replaced after this number of commands, or after this number of bytes of commands.
-const COMMANDS_MAX: usize = 1000;
-const COMMAND_BYTES_MAX: usize = 16 << 20;
-
 /// A replicated state that survives panics of its commands.
 ///
-/// If a command panics, it may leave the state partly changed. In this case, the state is restored from an earlier
-/// backup and the commands since then. So the command has no effect, which is the same on all nodes.
-pub(crate) struct Guarded<S> {
+/// If a command panics, it may leave the state partly changed. In this case, the state is restored from the copy that was
+/// made for the latest snapshot, and the commands since then. So the command has no effect, which is the same on all nodes.
+pub(crate) struct PanicSafe<S> {
     state: S,
-    earlier: S,
-    since: Vec<Bytes>,
-    since_bytes: usize,
+    backup: RefCell<Backup<S>>,
 }
 
-impl<S: Replicated> Guarded<S> {
-    pub(crate) fn new(state: S) -> Self {
-        Self { earlier: state.clone(), state, since: Vec::new(), since_bytes: 0 }
-    }
+struct Backup<S> {
+    /// Is shared with the thread that writes a snapshot.
+    state: Arc<Mutex<S>>,
+    since: Vec<Bytes>,
+}
 
-    /// Stores a command that was executed.
-    fn remember(&mut self, command: &Bytes) {
-        self.since.push(command.clone());
-        self.since_bytes += command.len();
-        if self.since.len() >= COMMANDS_MAX || self.since_bytes >= COMMAND_BYTES_MAX {
-            *self = Self::new(self.state.clone());
-        }
+impl<S: Clone> Backup<S> {
+    fn of(state: &S) -> Self {
+        Self { state: Arc::new(Mutex::new(state.clone())), since: Vec::new() }
+    }
+}
+
+impl<S: Replicated> PanicSafe<S> {
+    pub(crate) fn new(state: S) -> Self {
+        Self { backup: RefCell::new(Backup::of(&state)), state }
     }
 
     /// Restores the state.
     fn recover(&mut self) {
-        self.state = self.earlier.clone();
-        for command in self.since.iter().filter_map(|command| decode_command(command).ok()) {
-            self.state.apply(command);
+        let backup = self.backup.get_mut();
+        let mut state = backup.state.lock().clone();
+        for command in backup.since.iter().filter_map(|command| decode_command(command).ok()) {
+            state.apply(command);
         }
+        // The next panic need not repeat these commands.
+        *self = Self::new(state);
     }
 }
 
-impl<S: Replicated> StateMachine for Guarded<S> {
+impl<S: Replicated> StateMachine for PanicSafe<S> {
     /// An error if the command has panicked.
     type Response = Result<S::Reply>;
     /// A command that may be read-only.
@@ -68,7 +71,7 @@ impl<S: Replicated> StateMachine for Guarded<S> {
         let request = decode_command(command).map_err(UnknownCommand::new)?;
         let reply = unless_it_panics(|| self.state.apply(request));
         if reply.is_ok() {
-            self.remember(command);
+            self.backup.get_mut().since.push(command.clone());
         } else {
             self.recover();
         }
@@ -81,8 +84,13 @@ impl<S: Replicated> StateMachine for Guarded<S> {
     }
 
     fn snapshot(&self) -> SnapshotWriter {
-        let state = self.state.clone();
-        Box::new(move |output| output.write_all(&encode(&state).map_err(io::Error::other)?))
+        let backup = Backup::of(&self.state);
+        let state = Arc::clone(&backup.state);
+        self.backup.replace(backup);
+        Box::new(move |output| {
+            let bytes = encode(&*state.lock()).map_err(io::Error::other)?;
+            output.write_all(&bytes)
+        })
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
@@ -138,7 +146,7 @@ mod tests {
         }
     }
 
-    fn apply(machine: &mut Guarded<Map>, request: Value) -> Result<Value> {
+    fn apply(machine: &mut PanicSafe<Map>, request: Value) -> Result<Value> {
         let request: Request = serde_json::from_value(request).unwrap();
         machine.apply(LogIndex(1), &encode(&request).unwrap()).flatten()
     }
@@ -149,10 +157,13 @@ mod tests {
 
     #[test]
     fn a_command_that_panics_has_no_effect() {
-        let mut machine = Guarded::new(Map::default());
-        for number in 0..COMMANDS_MAX + 3 {
+        let mut machine = PanicSafe::new(Map::default());
+        for number in 0..100 {
             apply(&mut machine, put(number)).unwrap();
-            if number % 400 == 2 {
+            if number % 30 == 0 {
+                drop(machine.snapshot());
+            }
+            if number % 20 == 2 {
                 let before = machine.state.clone();
                 let remove = json!({ "type": "remove", "keys": [[number], "none"] });
                 assert_eq!(apply(&mut machine, remove).unwrap_err().code(), ErrorCode::Crash);
@@ -160,16 +171,23 @@ mod tests {
             }
         }
         apply(&mut machine, json!({ "type": "remove", "keys": [[5]] })).unwrap();
-        assert_eq!(machine.state.0.len(), COMMANDS_MAX + 2);
+        assert_eq!(machine.state.0.len(), 99);
+    }
+
+    #[test]
+    fn commands_make_no_copy_of_the_state() {
+        let mut machine = PanicSafe::new(Map::default());
+        (0..5000).for_each(|number| drop(apply(&mut machine, put(number))));
+        assert_eq!(*machine.backup.borrow().state.lock(), Map::default());
     }
 
     #[test]
     fn a_snapshot_brings_back_the_same_state_with_any_keys() {
-        let mut machine = Guarded::new(Map::default());
+        let mut machine = PanicSafe::new(Map::default());
         (0..3).for_each(|number| drop(apply(&mut machine, put(number))));
         let mut bytes = Vec::new();
         machine.snapshot()(&mut bytes).unwrap();
-        let mut restored = Guarded::new(Map::default());
+        let mut restored = PanicSafe::new(Map::default());
         restored.restore(&mut &*bytes).unwrap();
         assert_eq!(restored.state, machine.state);
         assert!(restored.restore(&mut &bytes[..bytes.len() - 1]).is_err(), "cut short");
@@ -181,8 +199,8 @@ mod tests {
     fn a_command_of_another_version_is_unknown_and_changes_nothing() {
         for command in [json!({ "type": "clear" }), json!({ "type": "remove", "keys": [], "all": true })] {
             let command = encode(&command).unwrap();
-            assert!(Guarded::<Map>::check(&command).is_err());
-            assert!(Guarded::new(Map::default()).try_apply(LogIndex(1), &command).is_err());
+            assert!(PanicSafe::<Map>::check(&command).is_err());
+            assert!(PanicSafe::new(Map::default()).try_apply(LogIndex(1), &command).is_err());
         }
     }
 }

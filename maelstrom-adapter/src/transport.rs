@@ -74,9 +74,11 @@ impl Links {
         &self.cluster
     }
 
-    /// Returns how long a message to another node and its answer usually take.
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.relay.lock().round_trip
+    /// Returns how long a message to another node and its answer usually take, or `None` while the first answer is on its way.
+    /// This is zero if no other node was heard.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        let is_measuring = self.latency.lock().is_measuring();
+        (!is_measuring).then(|| self.relay.lock().round_trip)
     }
 
     /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each snapshot.

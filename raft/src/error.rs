@@ -236,6 +236,10 @@ pub enum GroupError {
     /// The name is empty.
     #[error("a group needs a name: pass the same name to `Server::group` on all servers")]
     NoName,
+    /// A thread that works for a group has tried to start one, for example in the closure of a read. That waits for the main
+    /// group, which may need this thread.
+    #[error("a closure or a method of a state cannot start a group: return first, and start it afterwards")]
+    WouldDeadlock,
     /// The name is too long.
     #[error("the name of a group has {length} bytes, and {max} are allowed: choose a shorter one")]
     NameTooLong {

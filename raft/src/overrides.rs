@@ -11,10 +11,8 @@ pub struct Overrides {
     // In `Options`:
     /// The maximum number of messages from peers in a node's queue. Further ones are dropped, and sent again later.
     pub max_pending_messages: usize,
-    /// How many messages a node processes before it looks at its clock and at the requests of clients.
-    pub max_messages_per_turn: usize,
-    /// How many commands and queries a node processes before it looks at the messages of its peers again.
-    pub max_requests_per_turn: usize,
+    /// How many requests of clients a main loop handles before it looks at its clock, and how many other events.
+    pub max_events_per_iteration: usize,
     /// How long a node that stops waits for its threads. A thread that hangs for longer is left behind.
     pub stop_timeout: Duration,
     /// After a large snapshot, the next one waits until the applied entries are this many times as large (thesis §5.1.3).
@@ -42,8 +40,7 @@ impl Default for Overrides {
     fn default() -> Self {
         Self {
             max_pending_messages: 4_096,
-            max_messages_per_turn: 1_024,
-            max_requests_per_turn: 1_024,
+            max_events_per_iteration: 1_024,
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 4,
             sync_state_after: Duration::from_secs(1),

@@ -18,7 +18,7 @@ use crate::consensus::{LogIndex, SnapshotWriter, Term};
 /// draw random numbers, or depend on the order in which a hash map iterates. If a command needs the time, its proposer
 /// puts the time into the command.
 ///
-/// The node calls one method at a time. [`Options::apply_on`](crate::Options::apply_on) says on which thread. If a
+/// The node calls one method at a time. That is never on the thread of the main loop, so a slow call delays no heartbeat. If a
 /// method panics, this node stops, and other nodes in the process continue. If [`apply`](Self::apply) panics,
 /// [`StopReason::CommandPanicked`](crate::runtime::StopReason::CommandPanicked) tells the index of the command. The
 /// node would stop at the same command after every restart. To continue, start a new version of the state machine on
@@ -174,9 +174,6 @@ pub trait StateMachine: Send + 'static {
     /// the log has grown enough, it calls [`sync`](Self::sync), and then compacts the log. It takes a
     /// [`snapshot`](Self::snapshot) only to send it to another node.
     ///
-    /// Such a state machine always runs on a [thread of its own](crate::runtime::ApplyOn::OwnThread), whatever the
-    /// options say.
-    ///
     /// [`OnDisk`](crate::typed::OnDisk) is such a state machine for servers.
     fn is_durable(&self) -> bool {
         false
@@ -241,8 +238,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Begins a snapshot of the current state.
     ///
-    /// This call must be fast, because no commands are applied while it runs. Unless the state machine has [its own
-    /// thread](crate::runtime::ApplyOn::OwnThread), the node sends no heartbeats during the call either. The returned
+    /// This call must be fast, because no commands are applied while it runs. The returned
     /// closure writes the snapshot on another thread, while the state machine continues to apply commands.
     ///
     /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its memory with

@@ -8,6 +8,7 @@ use super::{
 };
 
 /// The submodules of modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
+/// Modules with `+` between them share a layer: the events of the main loop contain the parts that send them.
 /// `consensus` is the core, which is a crate of its own.
 const LAYERS: [(&str, &str); 5] = [
     (
@@ -18,8 +19,8 @@ const LAYERS: [(&str, &str); 5] = [
     ),
     (
         "runtime",
-        "clock options error request guard status driver metrics scheduler quiesce main_loop leadership handle host node \
-         test_state_machine",
+        "clock options error thread_role request guard status metrics job_queue commit_notices validate writer applier+driver \
+         event+quiesce+shared+applier_pool+writer_thread+running_node main_loop leadership handle host+node",
     ),
     (
         "storage",
@@ -136,7 +137,8 @@ fn a_module_imports_only_lower_layers() {
             let shared = module.iter().zip(&import).take_while(|(one, other)| one == other).count();
             let order = LAYERS.iter().find(|(parent, _)| item_path(parent) == module[..shared]);
             let layer = |path: &ItemPath| {
-                order?.1.split_whitespace().position(|name| path.get(shared).is_some_and(|own| own == name))
+                let own = path.get(shared)?;
+                order?.1.split_whitespace().position(|layer| layer.split('+').any(|name| name == own))
             };
             if layer(module).zip(layer(&import)).is_some_and(|(own, other)| own < other) {
                 offences.push(format!("{}: {}", file.path, import.join("::")));
@@ -153,7 +155,7 @@ fn every_module_has_a_layer() {
         let Some((name, parent)) = module.split_last() else { continue };
         let order = LAYERS.iter().find(|(listed, _)| item_path(listed) == parent);
         let is_missing =
-            order.is_some_and(|(_, order)| !order.split_whitespace().any(|listed| listed == name));
+            order.is_some_and(|(_, order)| !order.split([' ', '+']).any(|listed| listed == name));
         if is_missing {
             offences.push(file.path);
         }

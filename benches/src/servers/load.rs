@@ -55,7 +55,7 @@ impl Servers {
 
 fn propose(leader: &Handle<Counter>, group: usize, done: &Sender<Done>) {
     let (begin, done) = (Instant::now(), done.clone());
-    leader.propose_with(Bytes::from_static(&[7; COMMAND_BYTES]), move |outcome| {
+    leader.propose(Bytes::from_static(&[7; COMMAND_BYTES])).on_done(move |outcome| {
         let is_applied = matches!(outcome, Outcome::Applied(_));
         // If the benchmark has failed already, nobody receives this any more.
         let _end = done.send(Done { group, latency: begin.elapsed(), is_applied });

@@ -13,9 +13,7 @@ use std::{
 
 use quorate::{
     Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, StateRole, TcpOptions,
-    TcpTransport, logging,
-    runtime::{Host, Workers},
-    transport::tcp::Identity,
+    TcpTransport, logging, runtime::Host, transport::tcp::Identity,
 };
 
 use crate::{Failure, counter::Counter};
@@ -40,7 +38,6 @@ pub enum Logs {
 /// Three servers, and the groups on them.
 pub struct Servers {
     servers: Vec<Server>,
-    workers: Workers,
     groups: Vec<Group>,
 }
 
@@ -63,7 +60,6 @@ impl Servers {
     /// # Errors
     /// Fails if a server cannot be started.
     pub fn start(directory: &Path) -> Result<Self, Failure> {
-        let workers = Workers::shared()?;
         let start = |id: NodeId| {
             let directory = directory.join(id.0.to_string());
             let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logging::discard())?;
@@ -74,7 +70,7 @@ impl Servers {
             let (options, config) = (Options::default(), Config::new(id, 1));
             let [heartbeat, election] =
                 [config.heartbeat_ticks, config.election_ticks].map(|ticks| options.tick * ticks);
-            let host = Host::new(&workers).with_quiescence(Some(&transport), heartbeat, election)?;
+            let host = Host::new(1)?.with_quiescence(Some(&transport), heartbeat, election)?;
             Ok::<_, Failure>(Server { id, directory, host, log, transport })
         };
         let servers = SERVERS.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
@@ -83,7 +79,7 @@ impl Servers {
                 server.transport.set_peer(peer.id, peer.transport.local_address().to_string());
             }
         }
-        Ok(Self { servers, workers, groups: Vec::new() })
+        Ok(Self { servers, groups: Vec::new() })
     }
 
     /// Starts so many more groups on all three servers, and waits until each has a leader. The servers lead about the
@@ -127,8 +123,7 @@ impl Servers {
                         DiskOptions { segment_bytes: SEPARATE_SEGMENT_BYTES, ..DiskOptions::default() };
                     let log = DiskLog::open(directory, settings, logging::discard())?;
                     let storage = log.group(group, server.id, initial_members)?;
-                    let (workers, logger) = (&self.workers, logging::discard());
-                    Node::start_on(workers, config, options, Counter::default(), storage, sender, logger)?
+                    Node::start(config, options, Counter::default(), storage, sender, logging::discard())?
                 }
             };
             server.transport.attach_group(group, server.id, node.handle());

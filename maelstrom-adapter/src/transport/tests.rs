@@ -51,7 +51,7 @@ fn a_message_and_its_answer_measure_the_round_trip() {
         let line: serde_json::Value = serde_json::from_slice(&transport.lines).unwrap();
         receiver.receive(sender.cluster().own_name(), &line["body"].to_string()).unwrap();
     }
-    assert!(a.round_trip() > delay, "{:?}", a.round_trip());
+    assert!(a.round_trip() > Some(delay), "{:?}", a.round_trip());
 }
 
 #[test]

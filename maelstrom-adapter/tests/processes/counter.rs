@@ -38,7 +38,7 @@ impl Replicated for Counter {
             Request::Add { delta: 0 } => return Err(Error::new(ErrorCode::Abort, "nothing to add")),
             Request::Add { delta } => self.value += delta,
             Request::DivideBy { divisor } => self.value /= divisor,
-            Request::Read {} => panic!("`look` answers it"),
+            Request::Read {} => panic!("`query` answers it"),
         }
         Ok(json!({}))
     }

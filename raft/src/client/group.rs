@@ -166,6 +166,7 @@ impl<S: State> Group<S> {
     /// [`CallError`]. Its method [`may_have_taken_effect`](CallError::may_have_taken_effect) tells whether it is
     /// possible that the command was applied, or will still be applied.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
+        self.route.check_may_wait(false)?;
         self.call_async(command).wait(self.timeout)
     }
 
@@ -320,6 +321,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`CallError`], which tells whether it is possible that the epoch has begun. It is safe to begin another one.
     pub fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
+        self.route.check_may_wait(false)?;
         let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
         let decode = |reply| match reply {
             Reply::System(SystemReply::Epoch(epoch)) => Ok(epoch),

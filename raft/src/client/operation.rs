@@ -16,7 +16,7 @@ use crate::{
     env::{sync::Mutex, thread},
     group::GroupId,
     protocol::AdminRequest,
-    runtime::{Completion, Outcome, Ticket},
+    runtime::{Completion, Outcome, ThreadRole, Ticket},
     task::block_on_timeout,
 };
 
@@ -181,8 +181,17 @@ struct Running {
 
 impl Progress<(), OperationError> for Running {
     fn wait(&mut self, timeout: Duration) -> Result<(), OperationError> {
-        let end = block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout);
-        end.unwrap_or_else(|| Err(OperationError::InProgress(self.obstacle.get())))
+        let may_wait = !ThreadRole::is_any();
+        let timeout = if may_wait { timeout } else { Duration::ZERO };
+        block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
+            let own_thread =
+                "a closure or a method of a state cannot wait for it: return first, and wait afterwards";
+            Err(OperationError::InProgress(if may_wait {
+                self.obstacle.get()
+            } else {
+                own_thread.to_owned()
+            }))
+        })
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), OperationError>> {

@@ -155,7 +155,7 @@ impl Reader {
                 Err(ReadFailure::Panicked(payload)) => Ok(Err(payload)),
                 Err(ReadFailure::Database(reason)) => Err(CallError::ReadFailed(reason.into())),
             };
-            outcome.map(|found| (found.map(result_of).transpose(), replica.node.reached().0))
+            outcome.map(|found| (found.map(result_of).transpose(), replica.node.last_applied().0))
         };
         self.retry(&Read::State, consistency, local, |state| {
             let state = S::Machine::decode_view(&value_of(state)?.unwrap_or_default())?;
@@ -277,6 +277,7 @@ impl<T> ReadProgress<T> {
 
 impl<T> Progress<T, CallError> for ReadProgress<T> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        self.reader.route.check_may_wait(false)?;
         let future = self.future.as_mut().map_err(|error| error.clone())?;
         let end = block_on_timeout(future, timeout).ok_or_else(|| self.reader.timeout_error())?;
         self.finish(end)

@@ -49,6 +49,11 @@ impl GroupRoute {
         self.slot.as_ref()?.replica()
     }
 
+    /// Fails if this thread runs the state of the group's replica.
+    pub(super) fn check_may_wait(&self, was_sent: bool) -> Result<(), CallError> {
+        self.replica().map_or(Ok(()), |replica| replica.node.check_may_wait(was_sent))
+    }
+
     /// Returns the destination for a request, or the reason why this group takes no more requests in this process.
     pub(super) fn destination(&self, preference: Preference) -> Result<Destination<'_>, RefusalReason> {
         if let Some(replica) = self.replica() {

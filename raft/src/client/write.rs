@@ -52,6 +52,7 @@ impl<T> Write<T> {
 
 impl<T> Progress<T, CallError> for Write<T> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        self.route.check_may_wait(true)?;
         let end = self.ticket.wait(timeout);
         self.finish(end)
     }

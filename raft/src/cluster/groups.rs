@@ -163,7 +163,7 @@ impl Cluster {
             return slot.reconcile(&self.context);
         }
         // It no longer matters whether the replica had stopped by itself.
-        let _reason = slot.end(RefusalReason::GroupRemoved, &self.context);
+        let _reason = slot.end(RefusalReason::GroupRemoved, &self.context, true);
         self.slots.write().remove(&group);
         Ok(())
     }

@@ -244,17 +244,20 @@ impl Cluster {
     /// Stops all replicas. The leaders among them transfer their leadership first, all at the same time.
     ///
     /// # Errors
-    /// [`StopReason`] if the main group had already stopped by itself.
+    /// [`StopReason`] if the main group had already stopped by itself, or if any group hangs.
     pub(crate) fn stop_replicas(&self) -> Result<(), StopReason> {
         // Do this first, so that no replica is started meanwhile.
         *self.context.resources.write() = None;
         let slots: Vec<_> = self.slots.read().values().cloned().collect();
         slots.iter().for_each(|slot| slot.begin_stop());
-        let mut result = Ok(());
-        // The main group is the first slot, and its result is that of the server.
+        let (mut main, mut hung) = (Ok(()), Ok(()));
+        // The main group is the first slot. When one group has used up the time for its end, all others have had as much.
         for slot in slots.iter().rev() {
-            result = slot.end(RefusalReason::Stopped, &self.context);
+            main = slot.end(RefusalReason::Stopped, &self.context, hung.is_ok());
+            if matches!(main, Err(StopReason::Hung(_))) {
+                hung.clone_from(&main);
+            }
         }
-        result
+        hung.and(main)
     }
 }

@@ -51,10 +51,8 @@ impl Cluster {
     pub(crate) fn report(&self) -> ServerReport {
         let impaired = self.check_progress();
         let (status, context, named) = (self.main.node.status(), &self.context, self.named_statuses());
-        let (totals, mut connected) = (self.main.node.totals(), Vec::new());
-        for peer in context.transport.iter().flat_map(|transport| transport.statistics().peers()) {
-            connected.extend(peer.is_connected.then_some(peer.node.0));
-        }
+        let connected = context.transport.iter().flat_map(|transport| transport.connected_peers());
+        let (totals, connected) = (self.main.node.totals(), connected.map(|peer| peer.0).collect());
         let failed = named.iter().filter_map(|(_, status)| status.failure.as_deref()).take(FAILURES_MAX);
         let (core, (quorums, impaired)) = (&status.core, self.quorums(&status, &named, impaired));
         ServerReport {

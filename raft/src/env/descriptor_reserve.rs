@@ -6,9 +6,10 @@
 //! to open.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::Arc,
 };
 
 use parking_lot::Mutex;
@@ -24,12 +25,12 @@ pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(23 | 24))
 }
 
-/// The local file system, with a reserve of file descriptors. The reserve exists from the moment when the log's
+/// The local file system, with a reserve of file descriptors. The reserve exists from the moment when a
 /// directory is locked.
 #[derive(Default)]
 pub(crate) struct ReservingFileSystem {
-    /// The path of the log's directory, and its open file.
-    own: OnceLock<(PathBuf, fs::File)>,
+    /// The directories that were locked: that of the log, and that of a server.
+    directories: Mutex<BTreeMap<PathBuf, Arc<fs::File>>>,
     placeholders: Mutex<Vec<fs::File>>,
 }
 
@@ -50,7 +51,7 @@ impl ReservingFileSystem {
 
     /// Opens placeholders until the reserve is full or no descriptors are left.
     fn refill(&self) {
-        let Some((_, directory)) = self.own.get() else { return };
+        let Some(directory) = self.directories.lock().values().next().cloned() else { return };
         let mut placeholders = self.placeholders.lock();
         while placeholders.len() < PLACEHOLDERS
             && let Ok(placeholder) = directory.try_clone()
@@ -61,6 +62,10 @@ impl ReservingFileSystem {
 }
 
 impl FileSystem for ReservingFileSystem {
+    fn absolute(&self, path: &Path) -> PathBuf {
+        LocalFileSystem.absolute(path)
+    }
+
     fn create_directories(&self, path: &Path) -> io::Result<()> {
         LocalFileSystem.create_directories(path)
     }
@@ -96,9 +101,10 @@ impl FileSystem for ReservingFileSystem {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        match self.own.get() {
-            Some((own, directory)) if own == path => directory.sync_all(),
-            _ => self.with_reserve(|| LocalFileSystem.sync_directory(path)),
+        let open = self.directories.lock().get(path).cloned();
+        match open {
+            Some(directory) => directory.sync_all(),
+            None => self.with_reserve(|| LocalFileSystem.sync_directory(path)),
         }
     }
 
@@ -106,8 +112,7 @@ impl FileSystem for ReservingFileSystem {
         let lock = LocalFileSystem.lock(path)?;
         if let Some(directory) = path.parent() {
             let open = fs::File::open(directory)?;
-            // This can only be set once, which is enough because a log locks its directory once.
-            let _first = self.own.set((directory.to_owned(), open));
+            self.directories.lock().insert(directory.to_owned(), Arc::new(open));
             self.refill();
         }
         Ok(lock)
@@ -143,7 +148,9 @@ mod tests {
         }
         let directory = tempfile::tempdir().unwrap();
         let files = ReservingFileSystem::default();
-        let _lock = files.lock(&directory.path().join("lock")).unwrap();
+        let log = directory.path().join("log");
+        fs::create_dir(&log).unwrap();
+        let _locks = [directory.path(), &log].map(|locked| files.lock(&locked.join("lock")).unwrap());
         let limit = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..limit }).unwrap();
         let taken: Vec<_> = std::iter::from_fn(|| fs::File::open(directory.path()).ok()).collect();
@@ -157,6 +164,7 @@ mod tests {
             .collect();
         assert_eq!(opened.len(), PLACEHOLDERS);
         files.sync_directory(directory.path()).unwrap();
+        files.sync_directory(&log).unwrap();
 
         drop((taken, opened));
         files.open(&directory.path().join("segment-0"), OpenMode::ReadWrite).unwrap();

@@ -33,6 +33,12 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Returns the error of the operating system.
     fn create_directories(&self, path: &Path) -> io::Result<()>;
 
+    /// Returns a path that means what `path` means now, even after the process has changed its working directory. The default
+    /// implementation returns `path`.
+    fn absolute(&self, path: &Path) -> PathBuf {
+        path.to_owned()
+    }
+
     /// Takes away the access of other users to an existing directory. The default implementation does nothing.
     ///
     /// # Errors
@@ -256,6 +262,11 @@ pub(crate) fn sync_directories_above(
 pub struct LocalFileSystem;
 
 impl FileSystem for LocalFileSystem {
+    fn absolute(&self, path: &Path) -> PathBuf {
+        // If there is no working directory, using the path reports that.
+        std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+    }
+
     fn create_directories(&self, path: &Path) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
     }

@@ -122,6 +122,11 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(contents)
 }
 
+/// Returns a path that can be kept, because it does not depend on the working directory.
+pub(crate) fn absolute(path: impl AsRef<Path>) -> PathBuf {
+    file_system().absolute(path.as_ref())
+}
+
 /// Returns the absolute path of an existing file or directory.
 pub(crate) fn canonicalize(path: &Path) -> io::Result<PathBuf> {
     match simulated() {

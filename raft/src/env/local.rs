@@ -2,7 +2,7 @@
 //! simulated processes and threads.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     rc::Rc,
     sync::{Arc, OnceLock},
     thread::LocalKey,
@@ -34,9 +34,9 @@ pub(crate) struct PerThread<T: 'static> {
 
 /// Declares values like `thread_local!`.
 macro_rules! per_thread {
-    ($($(#[$attribute:meta])* static $name:ident: $type:ty = const $value:block;)+) => {$(
+    ($($(#[$attribute:meta])* $visibility:vis static $name:ident: $type:ty = const $value:block;)+) => {$(
         $(#[$attribute])*
-        static $name: $crate::env::PerThread<$type> = {
+        $visibility static $name: $crate::env::PerThread<$type> = {
             thread_local!(static REAL: $type = const $value);
             $crate::env::PerThread { real: REAL, create: || $value }
         };
@@ -57,7 +57,7 @@ impl<T> PerThread<T> {
     }
 }
 
-impl<T: Copy + Default> PerThread<Cell<T>> {
+impl<T: Copy> PerThread<Cell<T>> {
     #[inline]
     pub(crate) fn get(&'static self) -> T {
         self.with(Cell::get)
@@ -65,38 +65,6 @@ impl<T: Copy + Default> PerThread<Cell<T>> {
 
     #[inline]
     pub(crate) fn set(&'static self, value: T) {
-        self.replace(value);
-    }
-
-    #[inline]
-    pub(crate) fn take(&'static self) -> T {
-        self.with(Cell::take)
-    }
-
-    #[inline]
-    pub(crate) fn replace(&'static self, value: T) -> T {
-        self.with(|cell| cell.replace(value))
-    }
-}
-
-impl<T: Default> PerThread<RefCell<T>> {
-    #[inline]
-    pub(crate) fn set(&'static self, value: T) {
-        self.with(|cell| cell.replace(value));
-    }
-
-    #[inline]
-    pub(crate) fn take(&'static self) -> T {
-        self.with(RefCell::take)
-    }
-
-    #[inline]
-    pub(crate) fn with_borrow<R>(&'static self, body: impl FnOnce(&T) -> R) -> R {
-        self.with(|cell| body(&cell.borrow()))
-    }
-
-    #[inline]
-    pub(crate) fn with_borrow_mut<R>(&'static self, body: impl FnOnce(&mut T) -> R) -> R {
-        self.with(|cell| body(&mut cell.borrow_mut()))
+        self.with(|cell| cell.set(value));
     }
 }

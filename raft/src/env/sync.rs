@@ -1,11 +1,9 @@
 //! Locks and condition variables, like those of `parking_lot`.
 //!
 //! `tests/exploration/threads/` compiles some files of the library again, with its own version of this module. That
-//! version tries every order in which the threads can run. Those files also take their atomics from here.
+//! version tries every order in which the threads can run.
 
 use std::time::Duration;
-
-pub(crate) use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 
 pub use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 

@@ -108,7 +108,7 @@ kinds! {
     ClientsThrottled: "clients_throttled", Warning, Edge, 5 s, "for a minute, this server has kept up with its clients";
     ClientRefused: "client_refused", Warning, Edge, 0 s, "for a minute, all new clients were served";
     RequestForbidden: "request_forbidden", Notice, Edge, 0 s, "no request was forbidden for a minute";
-    SlowTurn: "slow_turn", Notice, Edge, 0 s, "heartbeats have been on time for a minute: this node keeps up again";
+    SlowLoop: "slow_loop", Notice, Edge, 0 s, "heartbeats have been on time for a minute: this node keeps up again";
     LogLinesDropped: "log_lines_dropped", Warning, Edge, 0 s, "no log line was dropped for a minute";
 }
 

@@ -13,7 +13,6 @@ use crate::{
     sessions::StoredResponse,
     state_machine::RestoreError,
     transport::tcp::Role,
-    util::small_bytes::SmallBytes,
 };
 
 /// A request to a group.
@@ -69,7 +68,7 @@ pub(crate) enum ReadResult {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reply {
     /// The encoded reply of the user's state.
-    User(SmallBytes),
+    User(Bytes),
     System(SystemReply),
     /// An operator has skipped the command, because the state has failed at it.
     Skipped,

@@ -129,9 +129,20 @@ pub(crate) enum Network {
 
 impl Transport for Network {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
+        self.enqueue(messages);
+        self.flush();
+    }
+
+    fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
         match self {
-            Self::Tcp(sender) => sender.send(messages),
+            Self::Tcp(sender) => sender.enqueue(messages),
             Self::Disconnected(_) => messages.clear(),
+        }
+    }
+
+    fn flush(&mut self) {
+        if let Self::Tcp(sender) = self {
+            sender.flush();
         }
     }
 

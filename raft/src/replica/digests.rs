@@ -88,8 +88,8 @@ impl Replica {
     pub(crate) fn begin_digest(&self, digests: &Arc<Digests>, id: u64) {
         let (digests, group, node) = (Arc::clone(digests), self.group, self.node.clone());
         // The index that a node has reached never goes back. It is that of its state once that has caught up with it.
-        let consistency = Consistency::AtLeast(node.reached());
-        let begin = move |state: &dyn Readable, _: &_| digests.begin((group, id), node.reached(), state);
+        let consistency = Consistency::AtLeast(node.last_applied());
+        let begin = move |state: &dyn Readable, _: &_| digests.begin((group, id), node.last_applied(), state);
         drop(self.node.query_at(ReplicaQuery(Box::new(begin)), consistency));
     }
 }

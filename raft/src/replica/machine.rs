@@ -213,7 +213,8 @@ impl<S: State> ReplicaMachine<S> {
 /// Encodes the reply of the user's state. The command cannot be undone, so a failure is only reported to its caller.
 fn encode_reply<S: State>(Stored(reply): Stored<S::Reply>) -> Reply {
     match catch_unwind(AssertUnwindSafe(|| typed::encode_to_vec::<S::Reply>(reply))) {
-        Ok(Ok(reply)) => Reply::User(reply.into()),
+        // Sessions store it, so give the spare capacity back.
+        Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
         Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
         Err(_) => Reply::NotEncoded("its serde implementation has panicked".to_owned()),
     }

@@ -164,7 +164,7 @@ impl Replica {
         };
         outcome.map(|result| {
             let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(Into::into));
-            (result, self.node.reached().0)
+            (result, self.node.last_applied().0)
         })
     }
 

@@ -59,8 +59,8 @@ struct Runner {
 type StartNode =
     dyn FnMut(&ServerContext, &NodeResources, &ReplicaSpec) -> Result<StartedNode, StartReplicaError> + Send;
 
-/// Stops a node, and waits until it has ended.
-type StopNode = dyn FnOnce() -> Result<(), StopReason> + Send;
+/// Stops a node. The argument says whether to wait until it has ended.
+type StopNode = dyn FnOnce(bool) -> Result<(), StopReason> + Send;
 
 type StartedNode = (Handle<Sessions<ErasedMachine>>, Box<StopNode>);
 
@@ -117,7 +117,7 @@ impl ReplicaSlot {
             return Ok(());
         }
         // The node has logged the reason if it had stopped by itself.
-        let _reason = self.stop(&mut runner, context);
+        let _reason = self.stop(&mut runner, context, true);
         let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
         if resources.log.is_damaged(self.group) {
             // This is called again after the repair.
@@ -162,21 +162,27 @@ impl ReplicaSlot {
         self.replica().iter().for_each(|replica| replica.node.begin_stop());
     }
 
-    /// Stops the replica, and refuses all further requests for this reason.
+    /// Stops the replica, and refuses all further requests for this reason. Unless it `waits`, a replica that has not
+    /// ended yet counts as hung.
     ///
     /// # Errors
-    /// [`StopReason`] if the replica had already stopped by itself.
-    pub(crate) fn end(&self, reason: RefusalReason, context: &ServerContext) -> Result<(), StopReason> {
+    /// [`StopReason`] if the replica had already stopped by itself, or hangs.
+    pub(crate) fn end(
+        &self,
+        reason: RefusalReason,
+        context: &ServerContext,
+        waits: bool,
+    ) -> Result<(), StopReason> {
         self.end.get_or_init(|| reason);
-        self.stop(&mut self.runner.lock(), context)
+        self.stop(&mut self.runner.lock(), context, waits)
     }
 
-    fn stop(&self, runner: &mut Runner, context: &ServerContext) -> Result<(), StopReason> {
+    fn stop(&self, runner: &mut Runner, context: &ServerContext, waits: bool) -> Result<(), StopReason> {
         let Some(stop) = runner.stop.take() else { return Ok(()) };
         // From now on, requests go to other servers.
         *self.replica.write() = None;
         // A leader transfers its leadership while it stops, so it must receive messages until the end.
-        let stopped = stop();
+        let stopped = stop(waits);
         context.transport.iter().for_each(|transport| transport.detach_group(self.group));
         stopped
     }
@@ -221,5 +227,8 @@ fn start_node<S: State>(
         context.network(group),
         conditions,
     )?;
-    Ok((node.handle().cast(), Box::new(|| node.stop())))
+    Ok((
+        node.handle().cast(),
+        Box::new(|waits| if waits { node.stop() } else { node.stop_without_waiting() }),
+    ))
 }

@@ -8,11 +8,11 @@
 //! reader checks the state only once in a few milliseconds, and all readers together do so at most fifty thousand times
 //! a second.
 
-use std::{iter, time::Duration};
+use std::time::Duration;
 
 use crate::{
     env::sync::Mutex,
-    runtime::{Completion, Outcome, SystemClock, Ticket},
+    runtime::{Completion, Outcome, Ticket},
     task::{Sleep, sleep},
 };
 
@@ -74,9 +74,9 @@ impl Watchers {
             return;
         }
         let readers = u32::try_from(waiting.len()).unwrap_or(u32::MAX);
-        let (more, now) = (DELAY_PER_READER.saturating_mul(readers), SystemClock::new());
+        let more = DELAY_PER_READER.saturating_mul(readers);
         // Notify all readers before waking any of them, so that a thread that serves many readers is woken only once.
-        let notify = |reader: Completion<Duration>| reader.respond(&mut iter::once(more), &now);
+        let notify = |reader: Completion<Duration>| reader.fill(Outcome::Applied(more));
         drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
     }
 

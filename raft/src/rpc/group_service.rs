@@ -177,7 +177,7 @@ impl PendingRead {
     }
 
     fn answer(&self, result: ReadResult) -> Serving {
-        Serving::Ready(Response::Read { result, index: self.service.replica.node.reached().0 })
+        Serving::Ready(Response::Read { result, index: self.service.replica.node.last_applied().0 })
     }
 }
 

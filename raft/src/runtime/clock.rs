@@ -1,4 +1,4 @@
-//! Clocks. This is the only place in the runtime that reads the time.
+//! The clock of a main loop, and the times of ticks.
 
 use std::time::Duration;
 
@@ -19,11 +19,6 @@ pub(crate) struct SystemClock {
 impl SystemClock {
     pub(crate) fn new() -> Self {
         Self { start: Instant::now() }
-    }
-
-    /// Returns the time between the start of `earlier` and the start of this clock.
-    pub(crate) fn since(&self, earlier: &Self) -> Duration {
-        self.start - earlier.start
     }
 }
 
@@ -49,6 +44,11 @@ impl Ticker {
         Self { tick, next: next_tick_at(tick, now) }
     }
 
+    /// Returns when the next tick is due.
+    pub(crate) const fn next(&self) -> Duration {
+        self.next
+    }
+
     /// Returns whether at least one tick was missed, so that more time has passed than the ticks show.
     pub(crate) fn has_missed_tick(&self, now: Duration) -> bool {
         now >= self.next.saturating_add(self.tick)
@@ -68,7 +68,7 @@ impl Ticker {
 }
 
 /// Returns the first multiple of `tick` after `now`.
-pub(crate) fn next_tick_at(tick: Duration, now: Duration) -> Duration {
+fn next_tick_at(tick: Duration, now: Duration) -> Duration {
     let tick = tick.as_nanos().max(1);
     let next = (now.as_nanos() / tick + 1) * tick;
     Duration::from_nanos(u64::try_from(next).unwrap_or(u64::MAX))

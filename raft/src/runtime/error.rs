@@ -172,7 +172,7 @@ pub enum Part {
     Transport,
     /// The thread that makes a snapshot of the [`StateMachine`](crate::StateMachine) and saves it.
     Snapshot,
-    /// The node's main loop, or work that it does on its own thread.
+    /// The node's main loop, which also calls the transport and reads from the storage.
     Loop,
 }
 

@@ -1,34 +1,37 @@
 //! The measurements of a running node: durations, sizes, and the outcomes of requests.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    clock::{Clock, SystemClock},
-    driver::{
-        applier::AnyApplier,
-        call_times::TimedCall,
-        jobs::{ApplyJob, ApplyReport, WriteJob, WriteReport},
-        writer::Writer,
-    },
-    error::StopReason,
-    request::metrics::RequestMetrics,
-};
-use crate::{
-    consensus::StorageWriter,
-    metrics::{Durations, Histogram, Page},
-};
+use super::Outcome;
+use crate::metrics::{Durations, Histogram, Page};
 
-/// All measurements of a node. Several threads update them at the same time, with atomic operations only.
+/// All measurements of the nodes of a host. Several threads update them at the same time, with atomic operations only.
 pub(crate) struct NodeMetrics {
-    pub(super) commands: Arc<RequestMetrics>,
-    pub(super) queries: Arc<RequestMetrics>,
-    turn: Histogram,
-    write: Histogram,
-    write_entries: Histogram,
-    apply: Histogram,
-    apply_entries: Histogram,
+    pub(super) commands: RequestMetrics,
+    pub(super) queries: RequestMetrics,
+    /// The iterations of the main loops, without the time for which they waited.
+    pub(super) iterations: Histogram,
+    pub(super) writes: BatchMetrics,
+    pub(super) applies: BatchMetrics,
+}
+
+/// The outcomes of commands, or of queries.
+pub(super) struct RequestMetrics {
+    /// The durations of requests that were applied or answered.
+    applied: Histogram,
+    refused: AtomicU64,
+    unknown: AtomicU64,
+}
+
+/// The durations and the sizes of batches of entries.
+pub(super) struct BatchMetrics {
+    durations: Histogram,
+    entries: Histogram,
 }
 
 /// Totals of a server since it was started, for all its groups together. To get rates, compare the totals of two
@@ -48,68 +51,20 @@ pub struct Totals {
 
 impl NodeMetrics {
     pub(super) fn new() -> Self {
+        let requests = || RequestMetrics {
+            applied: Histogram::of_durations(),
+            refused: AtomicU64::new(0),
+            unknown: AtomicU64::new(0),
+        };
+        let batches =
+            || BatchMetrics { durations: Histogram::of_durations(), entries: Histogram::of_counts() };
         Self {
-            commands: Arc::new(RequestMetrics::new()),
-            queries: Arc::new(RequestMetrics::new()),
-            turn: Histogram::of_durations(),
-            write: Histogram::of_durations(),
-            write_entries: Histogram::of_counts(),
-            apply: Histogram::of_durations(),
-            apply_entries: Histogram::of_counts(),
+            commands: requests(),
+            queries: requests(),
+            iterations: Histogram::of_durations(),
+            writes: batches(),
+            applies: batches(),
         }
-    }
-
-    /// Records one turn of the loop, without the time for which it waited.
-    pub(super) fn on_turn(&self, took: Duration) {
-        self.turn.observe_duration(took);
-    }
-
-    /// Has the writer execute `jobs`, and measures it.
-    pub(super) fn write<W: StorageWriter>(
-        &self,
-        writer: &mut Writer<W>,
-        jobs: impl IntoIterator<Item = WriteJob>,
-    ) -> Result<WriteReport, StopReason> {
-        let clock = SystemClock::new();
-        // If this fails, `sync` below returns the error.
-        let _told_later = writer.stage(jobs);
-        self.sync(writer, &clock)
-    }
-
-    /// Has the writer make all staged jobs durable, and measures the time since `clock` was started.
-    pub(super) fn sync<W: StorageWriter>(
-        &self,
-        writer: &mut Writer<W>,
-        clock: &SystemClock,
-    ) -> Result<WriteReport, StopReason> {
-        let mut report = writer.sync()?;
-        // Without a sync, nothing was written to the device, so there is nothing to measure.
-        if report.syncs > 0 {
-            let took = clock.now();
-            report.took = took;
-            self.write.observe_duration(took);
-            self.write_entries.observe_count(report.entries);
-        }
-        Ok(report)
-    }
-
-    /// Has the applier execute `jobs` for one time slice, and measures it.
-    pub(super) fn apply(
-        &self,
-        applier: &mut dyn AnyApplier,
-        jobs: impl IntoIterator<Item = ApplyJob>,
-        slice: Duration,
-    ) -> Result<ApplyReport, StopReason> {
-        let clock = SystemClock::new();
-        let mut report = applier.run(&mut jobs.into_iter(), slice)?;
-        // Jobs that only contain queries do not count as a batch.
-        if report.batches > 0 {
-            let took = clock.now();
-            report.times.add(TimedCall::Apply, took.saturating_sub(report.times.sum()));
-            self.apply.observe_duration(took);
-            self.apply_entries.observe_count(report.entries);
-        }
-        Ok(report)
     }
 
     /// Returns the totals so far.
@@ -130,16 +85,41 @@ impl NodeMetrics {
         page.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
         let help = "Log lines that this process has dropped, because they could not be written";
         page.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
-        let help = "The duration of one turn of the main loop: peers and clients may have to wait this long";
-        page.histogram("quorate_turn_seconds", help, &self.turn);
+        let help =
+            "The duration of one iteration of the main loop: peers and clients may have to wait this long";
+        page.histogram("quorate_loop_iteration_seconds", help, &self.iterations);
         let help = "The duration of a write that makes a batch of log entries durable";
-        page.histogram("quorate_write_seconds", help, &self.write);
+        page.histogram("quorate_write_seconds", help, &self.writes.durations);
         let help = "The number of log entries that were made durable together";
-        page.histogram("quorate_write_entries", help, &self.write_entries);
+        page.histogram("quorate_write_entries", help, &self.writes.entries);
         let help =
             "The time that the state machine took to apply a batch, including the callbacks of clients";
-        page.histogram("quorate_apply_seconds", help, &self.apply);
+        page.histogram("quorate_apply_seconds", help, &self.applies.durations);
         let help = "The number of log entries that were applied together";
-        page.histogram("quorate_apply_entries", help, &self.apply_entries);
+        page.histogram("quorate_apply_entries", help, &self.applies.entries);
+    }
+}
+
+impl RequestMetrics {
+    /// Records the outcome of `requests` requests of one client, and how long they took.
+    pub(super) fn record<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
+        let requests = requests as u64;
+        match outcome {
+            Outcome::Applied(_) => self.applied.observe_durations(took, requests),
+            Outcome::NotAccepted(_) => drop(self.refused.fetch_add(requests, Ordering::Relaxed)),
+            Outcome::Unknown(_) => drop(self.unknown.fetch_add(requests, Ordering::Relaxed)),
+        }
+    }
+
+    fn outcomes(&self, applied: &'static str) -> [(&'static str, u64); 3] {
+        let [refused, unknown] = [&self.refused, &self.unknown].map(|count| count.load(Ordering::Relaxed));
+        [(applied, self.applied.count()), ("refused", refused), ("unknown", unknown)]
+    }
+}
+
+impl BatchMetrics {
+    pub(super) fn record(&self, took: Duration, entries: u64) {
+        self.durations.observe_duration(took);
+        self.entries.observe_count(entries);
     }
 }

@@ -1,39 +1,21 @@
 //! The runtime: runs a node with threads, channels and a clock.
 //!
-//! A [`Node`] consists of a [`RawNode`](crate::RawNode) and a **main loop**. The loop receives messages from peers,
-//! requests from clients, reports and ticks through channels. In each turn, it processes
-//! what has arrived, and then does what the `RawNode` asks for. The loop has no thread of its own. A few [`Workers`]
-//! run the loops of all nodes of a process, each one when something has arrived for it.
+//! A **main loop** is a thread that owns some [`RawNode`](crate::RawNode)s and one channel. It receives messages from peers,
+//! requests from clients and reports of the other threads, calls `step`, `propose` and `tick`, and then does what each `Ready`
+//! asks for. `runtime/main_loop.rs` shows all of that. A [`Node`] is one loop with one node. A [`Host`] has a few loops for
+//! any number of nodes.
 //!
 //! Work that may take long is done outside the loop:
 //!
-//! - the **writer** takes all jobs in its queue, stages each of them, and makes them all durable with one sync (group
+//! - the **writer** takes all jobs that wait, stages each of them, and makes them all durable with one sync (group
 //!   commit). When it reports that, the loop sends the messages that had to wait for the write, and counts this node's
 //!   copy of the entries. The nodes of a [`Host`] share one writer. If their storages are parts of one log, they also
 //!   share its syncs;
-//! - the **applier** takes all jobs in its queue and applies them as one batch, which ends early if its time slice
-//!   is over. It tells the clients the outcome directly, and wakes the loop only if the loop waits for its report.
+//! - the **applier** calls the state machine. It applies the entries that wait as one batch, which ends early if its time
+//!   slice is over, and tells the clients the outcomes directly.
 //!
-//! ```text
-//!  clients ──requests──► ┌──────┐ ──write jobs──► writer  (storage)
-//!  peers ───messages───► │ loop │ ◄──reports─────
-//!  clock ─────ticks────► │      │ ──apply jobs──► applier (state machine) ──outcomes──► clients
-//!                        └──────┘ ◄──reports─────
-//! ```
-//!
-//! So a leader goes on sending, ticking and receiving while its disk is busy, and a slow disk delays only what has to
-//! be written. Whatever arrives during a turn, a sync or a batch is processed together in the next one. So batches
-//! become larger when a node is busier.
-//!
-//! In some cases a thread would cost more than it saves. The loop then does the work itself, in line: it writes to
-//! storage that does [not wait for a device](crate::StorageWriter::waits_for_device), and it calls the state machine
-//! unless that has [its own thread](ApplyOn::OwnThread).
-//!
-//! A `Driver` makes all decisions. It uses no threads, channels or clocks. A
-//! `Writer` and an `Applier` execute its jobs, on any thread.
-//!
-//! Only the applier and the [`Handle`] know the type of the state machine. The loop passes clients and queries on
-//! without looking at them. So the loop is compiled once, with the library, and not again for each state machine.
+//! So a leader goes on sending, ticking and receiving while its disk or its state machine is busy. Whatever arrives during an
+//! iteration, a sync or a batch is processed together in the next one. So batches become larger when a node is busier.
 //!
 //! **Memory is bounded.** A leader accepts at most
 //! [`Config::max_uncommitted_bytes`](crate::Config::max_uncommitted_bytes) of entries that are not committed yet, or
@@ -49,47 +31,59 @@
 //! machine panics, the disk fails, or one of them hangs while the node is stopped. The node never calls a part again
 //! that has failed.
 
-pub(crate) mod clock;
+pub(crate) mod applier;
+mod applier_pool;
+mod clock;
+mod commit_notices;
 pub(crate) mod driver;
 pub(crate) mod error;
-pub(crate) mod guard;
-pub(crate) mod handle;
+mod event;
+mod guard;
+mod handle;
 mod host;
+mod job_queue;
 pub mod leadership;
 mod main_loop;
 mod metrics;
 mod node;
 mod options;
-pub(crate) mod quiesce;
+mod quiesce;
 mod request;
-mod scheduler;
+mod running_node;
+mod shared;
 mod status;
 #[cfg(test)]
-mod test_state_machine;
+pub(crate) mod tests;
+mod thread_role;
+mod validate;
+mod writer;
+mod writer_thread;
 
+pub(crate) use self::{
+    applier::{
+        activity::Call,
+        checkpoint::{apply_and_commit, open_checkpoint_marker},
+        supervisor::Supervisor,
+        wait_for_descriptor,
+    },
+    error::panic_message,
+    request::ticket::{Completion, call},
+    thread_role::ThreadRole,
+    validate::free_descriptors,
+};
+pub use self::{
+    driver::snapshots::Export,
+    error::{Part, StartError, StopReason},
+    handle::{Handle, status_changes::StatusChanges},
+    host::Host,
+    metrics::Totals,
+    node::Node,
+    options::{Options, OptionsError},
+    request::{
+        consistency::Consistency,
+        outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
+        ticket::{StillPending, Ticket},
+    },
+    status::{Counters, MemberReport, NodeStatus, failure::Failure},
+};
 pub use crate::health::{Condition, Severity};
-pub(crate) use clock::{Clock, SystemClock};
-pub use driver::requests::exports::Export;
-pub(crate) use driver::{
-    applier::supervisor::Supervisor,
-    call_times::TimedCall,
-    snapshot::checkpoint::{apply_and_commit, open_checkpoint_marker},
-};
-pub(crate) use error::panic_message;
-pub use error::{Part, StartError, StopReason};
-pub use handle::{Handle, status_changes::StatusChanges};
-pub use host::Host;
-pub use metrics::Totals;
-pub use node::Node;
-pub(crate) use node::validate::free_descriptors;
-pub use options::{ApplyOn, Options, OptionsError};
-pub(crate) use request::completion::{Completion, call};
-pub use request::outcome::MembershipError;
-pub use request::{
-    consistency::Consistency,
-    outcome::{Outcome, Refusal, RefusalReason, UnknownReason},
-    ticket::{StillPending, Ticket},
-};
-pub use scheduler::Workers;
-pub(crate) use scheduler::runs_a_loop;
-pub use status::{Counters, MemberReport, NodeStatus, failure::Failure};

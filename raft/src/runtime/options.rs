@@ -45,24 +45,6 @@ pub struct Options {
     /// other nodes have to wait for an election timeout before they elect a new leader. A larger value does no harm.
     pub stop_transfer_ticks: u32,
 
-    /// The threads on which the state machine is called. Default: [`ApplyOn::Worker`].
-    pub apply_on: ApplyOn,
-
-    /// The maximum number of rounds in which a new voter must catch up with the log (thesis §4.2.1). In each round, the
-    /// leader sends the entries that the log contained when the round began. The node has caught up when a round takes
-    /// less than an election timeout. Default: 10.
-    ///
-    /// If this is too small, a busy cluster rejects a healthy node. If it is too large, it takes longer to give up a
-    /// node that is too slow.
-    pub catch_up_rounds: u32,
-
-    /// The maximum time, in ticks, that all these rounds may take together. The time in which the node receives a
-    /// snapshot does not count. Default: 12,000, which is 10 minutes.
-    ///
-    /// If this is too small, a node on a slow network is rejected. If it is too large, it takes longer to give up a
-    /// node that is down, and no other change of the membership can begin until then.
-    pub catch_up_ticks: u32,
-
     /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the log.
     /// Default: 64 MiB.
     ///
@@ -115,9 +97,6 @@ impl Default for Options {
             max_pending_requests: 16_384,
             request_timeout: None,
             stop_transfer_ticks: 20,
-            apply_on: ApplyOn::Worker,
-            catch_up_rounds: 10,
-            catch_up_ticks: 12_000,
             compact_after_bytes: 64 << 20,
             keep_entries: 4_096,
             catch_up_log_bytes: 1 << 30,
@@ -125,31 +104,6 @@ impl Default for Options {
             overrides: Overrides::default(),
         }
     }
-}
-
-/// The threads on which the state machine of a node is called. Only one thread calls it at a time.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum ApplyOn {
-    /// The threads that run the node's main loop ([`Workers`](super::Workers)) also call the state machine, between
-    /// messages and ticks.
-    ///
-    /// The state machine is called in time slices of a fifth of a tick. But if a single call is slow, the node's heartbeats
-    /// are late. If it hangs, the whole node hangs, and so do its clients. Use [`OwnThread`](Self::OwnThread) for a state
-    /// machine that waits for a disk, or that needs more than a tick for one command or query.
-    #[default]
-    Worker,
-    /// Like [`Worker`](Self::Worker), but a client's thread that waits for its command may call the state machine too.
-    /// Then no other thread has to be woken. This makes the greatest difference for clients that send one command at a
-    /// time. In return, followers may apply the last command before a pause only with the next tick.
-    ///
-    /// Use this only if the methods of the state machine and the callbacks of clients never block, and never take a
-    /// lock that a thread may hold while it proposes a command. Such a thread would wait for itself. Do not use it
-    /// either if the program's threads may be suspended for a while: no other thread can run the node's loop while a
-    /// suspended thread is in the middle of it.
-    AnyThread,
-    /// A separate thread calls the state machine, for example `quorate-n1-applier` for node 1. The state machine may
-    /// then take its time. In return, each response needs one more wakeup of a thread.
-    OwnThread,
 }
 
 /// The error for options with which no node can run.
@@ -171,8 +125,6 @@ impl Options {
             ("tick", self.tick.is_zero()),
             ("max_pending_requests", self.max_pending_requests == 0),
             ("request_timeout", self.request_timeout == Some(Duration::ZERO)),
-            ("catch_up_rounds", self.catch_up_rounds == 0),
-            ("catch_up_ticks", self.catch_up_ticks == 0),
         ];
         match is_zero.iter().find(|(_, is_zero)| *is_zero) {
             Some((name, _)) => Err(OptionsError { name }),

@@ -24,7 +24,7 @@ use crate::{
         StartReplicaError, read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
-    runtime::{Host, StopReason, Workers, free_descriptors},
+    runtime::{Host, StopReason, free_descriptors},
     storage::{DiskLog, OnDamage},
     transport::{
         TcpTransport,
@@ -174,7 +174,9 @@ impl Admitted {
         let GroupConfig { raft, node } = self.main_config();
         let [heartbeat, election] =
             [raft.heartbeat_ticks, raft.election_ticks].map(|ticks| node.tick.saturating_mul(ticks));
-        Host::new(&Workers::shared()?).with_quiescence(transport, heartbeat, election)
+        // The other processors are for the writer, the appliers, the connections and the program itself.
+        let loops = env::thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
+        Host::named("quorate", loops, &node.overrides)?.with_quiescence(transport, heartbeat, election)
     }
 
     /// Starts the main group in `slot`, after it has repaired it if necessary.
@@ -229,7 +231,7 @@ impl Admitted {
         let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
         metrics.add(Arc::clone(&control));
         if let Some(transport) = &context.transport {
-            metrics.add(transport.statistics());
+            metrics.add(transport.metrics());
             let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
             let (service, max_clients) =
                 (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));

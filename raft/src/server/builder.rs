@@ -151,7 +151,7 @@ impl Settings {
             scrub_bytes_per_second: 4 << 20,
         };
         Self {
-            directory: directory.to_owned(),
+            directory: crate::env::fs::absolute(directory),
             listen: None,
             advertise: None,
             secret: None,

@@ -8,6 +8,7 @@ use crate::{
     error::GroupError,
     group::GroupId,
     replica::GroupConfig,
+    runtime::ThreadRole,
     typed::State,
 };
 
@@ -93,6 +94,9 @@ impl GroupBuilder {
     /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe to start
     /// them again.
     pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, GroupError> {
+        if ThreadRole::is_any() {
+            return Err(GroupError::WouldDeadlock);
+        }
         let groups = self.cluster.find_or_create(&self.names, &self.on, self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {
             let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;

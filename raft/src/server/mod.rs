@@ -95,7 +95,7 @@ use crate::{
     group::GroupId,
     logging,
     metrics::Metrics,
-    runtime::{NodeStatus, StatusChanges, StopReason, leadership::LeadershipChanges},
+    runtime::{NodeStatus, StatusChanges, StopReason, ThreadRole, leadership::LeadershipChanges},
     typed::State,
 };
 pub use crate::{
@@ -107,6 +107,8 @@ pub use crate::{
     },
     replica::GroupConfig,
 };
+
+const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the end of a server";
 
 /// A running server with a replicated state: see [the module](self). Dropping it [stops](Self::stop) the server.
 ///
@@ -250,7 +252,7 @@ impl<R: State> Server<R> {
     /// it is durable. If some groups cannot be saved, the others are, and the operation fails with their names: see [the
     /// guide](crate::guide::recovery#take-a-backup-every-night).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
-        let (cluster, path) = (Arc::clone(&self.cluster), path.as_ref().to_owned());
+        let (cluster, path) = (Arc::clone(&self.cluster), crate::env::fs::absolute(path));
         spawn_operation(move |obstacle| {
             obstacle.set("the backup is being written, for which each group must have a leader");
             cluster.save_backup(&path).or_else(|error| refused(error.to_string()))
@@ -322,7 +324,11 @@ impl<R: State> Server<R> {
     /// A server stops when the program [stops](Self::stop) it, and when it cannot continue, for example because its
     /// disk is broken. In the second case, the program should exit with an error, so that a supervisor such as systemd
     /// restarts it.
+    ///
+    /// # Panics
+    /// In a closure or a method of a state, because the server cannot stop before that has returned.
     pub fn wait(&self) -> StopReason {
+        assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let stopped = self.status_changes().find_map(|status| status.stopped);
         logging::flush();
         stopped.unwrap_or(StopReason::Requested)
@@ -331,13 +337,17 @@ impl<R: State> Server<R> {
     /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this at the end of
     /// `main`. It also returns when the server stops for another reason.
     ///
-    /// Further signals are ignored while the server stops. Before and after this call, the two signals end the process as
-    /// usual. A program that handles them itself should call `stop` instead.
+    /// Further signals are ignored while the server stops. After this call, the two signals end the process,
+    /// even if the program had ignored them or has a handler of its own. Such a program must call `stop` instead.
     ///
     /// # Errors
     /// [`ServerError::Stopped`] if the server has stopped by itself, for example because its disk is broken. Exit with an
     /// error then, so that a supervisor such as systemd restarts the program.
+    ///
+    /// # Panics
+    /// Like [`wait`](Self::wait).
     pub fn run_until_signal(&self) -> Result<(), ServerError> {
+        assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
         let (cancel, mut changes) = (signals.canceller(), self.status_changes());
         let watch = move || {
@@ -365,9 +375,11 @@ impl<R: State> Server<R> {
     /// It is possible to call this while another thread [waits](Self::wait).
     ///
     /// # Errors
-    /// [`StopReason`] if the server had already stopped by itself.
+    /// [`StopReason`] if the server had already stopped by itself, or if the state of a group [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
-        self.threads.lock().stop()
+        // If another thread is stopping the server, then it waits for the closure that calls this.
+        let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };
+        threads.map_or(Ok(()), |mut threads| threads.stop())
     }
 }
 

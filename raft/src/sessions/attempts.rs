@@ -12,7 +12,8 @@ use super::{
     response::{SessionRefusal, SessionResponse},
 };
 use crate::{
-    runtime::{Clock, Outcome, Refusal, RefusalReason, StillPending, SystemClock, Ticket, UnknownReason},
+    env::Instant,
+    runtime::{Outcome, Refusal, RefusalReason, StillPending, Ticket, UnknownReason},
     task::{Sleep, block_on_timeout, sleep},
     util::backoff::Backoff,
 };
@@ -106,11 +107,11 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
 
     /// Waits for a response, at most for `timeout`. The caller may call this again after an error.
     pub(crate) fn wait(&mut self, timeout: Duration) -> Result<SessionResponse<R>, SessionError> {
-        let clock = SystemClock::new();
-        let remaining = || timeout.saturating_sub(clock.now());
+        let begin = Instant::now();
+        let remaining = || timeout.saturating_sub(begin.elapsed());
         self.pause = None;
         loop {
-            let begin = clock.now();
+            let attempted = Instant::now();
             let ticket = self.ticket.take().unwrap_or_else(|| self.command.propose());
             match ticket.wait(remaining()) {
                 Ok(outcome) => {
@@ -129,7 +130,7 @@ impl<R, C: Repeatable<R>> Attempts<R, C> {
             // another attempt only if there is enough time for it, judging by how long this one took. If there is
             // no refusal to report instead, there is nothing to lose.
             let is_refused = matches!(self.timeout_error(), SessionError::Refused(_));
-            let took = if is_refused { clock.now().saturating_sub(begin) } else { Duration::ZERO };
+            let took = if is_refused { attempted.elapsed() } else { Duration::ZERO };
             if remaining() / 2 < PAUSE_MIN || pause + took > remaining() {
                 return Err(self.timeout_error());
             }

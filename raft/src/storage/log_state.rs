@@ -17,10 +17,7 @@ use super::{
     },
     segment::Segment,
 };
-use crate::{
-    consensus::{EntryId, HardState, LogIndex, StorageError, Term},
-    util::push_exact::PushExact as _,
-};
+use crate::consensus::{EntryId, HardState, LogIndex, StorageError, Term};
 
 /// The entries of a write that cannot be read, by their offsets.
 pub(super) type Defects = BTreeMap<u64, Defect>;
@@ -140,11 +137,11 @@ impl LogState {
             return Err(format!("entry {id} follows entry {last}"));
         }
         if self.terms.back().is_none_or(|run| run.term != id.term) {
-            self.terms.push_exact(id);
+            self.terms.push_back(id);
         }
         match self.parts.back_mut() {
             Some(part) if Arc::ptr_eq(&part.segment, segment) => part.positions.push(position),
-            _ => self.parts.push_exact(Part {
+            _ => self.parts.push_back(Part {
                 segment: Arc::clone(segment),
                 first: id.index,
                 positions: vec![position],

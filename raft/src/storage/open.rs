@@ -72,6 +72,7 @@ impl DiskLog {
         }
         options.segment_bytes = options.segment_bytes.next_multiple_of(PAGE);
         let files = &*options.file_system;
+        let directory = &*files.absolute(directory);
         files.create_directories(directory).context("create", directory)?;
         let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
             if source.kind() == io::ErrorKind::WouldBlock {

@@ -27,7 +27,12 @@ use crate::{
 /// A future that completes when the pause has ended.
 pub(crate) struct Sleep {
     end: End,
+    /// The timer that has the waker of this pause.
+    timer: Option<Arc<Timer>>,
 }
+
+/// The thread ends after this time without a pause.
+const IDLE: Duration = Duration::from_millis(100);
 
 /// Longer pauses are cut to this, because an [`Instant`] cannot be arbitrarily late.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -40,7 +45,7 @@ static TIMER: PerProcess<Timer> = PerProcess::new();
 #[derive(Default)]
 struct Timer {
     state: Mutex<TimerState>,
-    /// Notified when a pause begins that ends before all others.
+    /// Notified when a pause begins that ends before all others, and when the last one is dropped.
     sooner: Condvar,
 }
 
@@ -60,25 +65,42 @@ pub(crate) fn wake_after(length: Duration, task: Waker) {
 /// Begins a pause.
 pub(crate) fn sleep(length: Duration) -> Sleep {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
-    Sleep { end: (Instant::now() + length.min(CENTURY), NUMBER.fetch_add(1, Ordering::Relaxed)) }
+    let end = (Instant::now() + length.min(CENTURY), NUMBER.fetch_add(1, Ordering::Relaxed));
+    Sleep { end, timer: None }
 }
 
 impl Future for Sleep {
     type Output = ();
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.end.0 <= Instant::now() {
             return Poll::Ready(());
         }
-        TIMER.get().wake_at(self.end, context.waker().clone());
+        let end = self.end;
+        self.timer.get_or_insert_with(|| TIMER.get()).wake_at(end, context.waker().clone());
         Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        let Some(timer) = &self.timer else { return };
+        let mut state = timer.state.lock();
+        let task = state.tasks.remove(&self.end);
+        if task.is_some() && state.tasks.is_empty() {
+            timer.sooner.notify_one();
+        }
+        // A waker may own a task with another pause.
+        drop(state);
     }
 }
 
 impl Timer {
     fn wake_at(self: &Arc<Self>, end: End, task: Waker) {
+        // Is declared first, so that it is dropped after the lock was released.
+        let _replaced;
         let mut state = self.state.lock();
-        state.tasks.insert(end, task);
+        _replaced = state.tasks.insert(end, task);
         if state.is_running {
             if state.tasks.first_key_value().is_some_and(|(first, _)| *first == end) {
                 self.sooner.notify_one();
@@ -107,6 +129,7 @@ impl Timer {
                 // Release the lock first, because an executor may poll the task in this call.
                 unlocked(&mut state, || call(Waker::wake, task));
             }
+            self.sooner.wait_while_for(&mut state, |state| state.tasks.is_empty(), IDLE);
         }
         state.is_running = false;
     }

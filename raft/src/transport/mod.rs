@@ -25,6 +25,15 @@ pub trait Transport: Send {
     /// even if they do not.
     fn send(&mut self, messages: &mut Vec<Envelope>);
 
+    /// Like [`send`](Self::send), but the messages may wait until [`flush`](Self::flush) is called. A main loop calls this for
+    /// all its nodes, and then `flush`. So nodes that share a connection can share one write. By default, this sends at once.
+    fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
+        self.send(messages);
+    }
+
+    /// Sends the messages that were [enqueued](Self::enqueue). This must not block. By default, it does nothing.
+    fn flush(&mut self) {}
+
     /// Returns the maximum size of a message, in bytes of the [wire format](crate::wire). A node does not start if its
     /// entries could be larger. By default, there is no limit.
     fn max_message_bytes(&self) -> usize {
@@ -63,8 +72,11 @@ pub trait Inbox: Send + Sync + 'static {
     /// Reports that messages to `node` cannot be delivered at present. The leader then sends it fewer messages.
     fn report_unreachable(&self, node: NodeId);
 
-    /// Reports that the process of `server` seems to have ended, so that its followers need not wait for an election
-    /// timeout: see [`Handle::report_down`](crate::Handle::report_down). Does nothing by default.
+    /// Reports that the process of `server` seems to have ended, because its connection was closed and a new one is refused.
+    /// Call this after its last message was delivered. In the main group, a server has the id of its node.
+    ///
+    /// If it was the leader, the others elect a new one at once. This is a hint, and a false one is safe: see
+    /// [`RawNode::report_down`](crate::RawNode::report_down). Does nothing by default.
     fn report_down(&self, _server: NodeId) {}
 
     /// Reports the state of the snapshot that is being sent to `node`.

@@ -12,10 +12,10 @@ use super::{
     state_machine::{Query, Stored, Typed},
 };
 use crate::{
+    StateMachine,
+    env::Instant,
     env::{sync::Mutex, thread, unix_millis},
-    runtime::{
-        Clock, Consistency, Handle, Outcome, Refusal, RefusalReason, SystemClock, Ticket, UnknownReason,
-    },
+    runtime::{Consistency, Handle, Outcome, Refusal, RefusalReason, Ticket, UnknownReason},
     sessions::SessionError,
     util::backoff::Backoff,
 };
@@ -94,6 +94,15 @@ pub enum CallError {
         "the state has not changed as expected before the timeout: wait again, or for longer (`with_timeout`)"
     )]
     WaitTimedOut,
+    /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a main loop has in a
+    /// callback. Only that thread could answer.
+    #[error(
+        "a closure or a method of a state cannot wait for its own group: return first, and make the call afterwards"
+    )]
+    WouldDeadlock {
+        /// Whether a command was sent before, with [`call_async`](crate::Group::call_async). It goes on.
+        was_sent: bool,
+    },
     /// This [`Pending`](crate::Pending) has already returned its result.
     #[error("the result was already returned: wait for each request only until it has one")]
     AlreadyReturned,
@@ -106,6 +115,7 @@ impl CallError {
     #[must_use]
     pub const fn may_have_taken_effect(&self) -> bool {
         match self {
+            Self::WouldDeadlock { was_sent } => *was_sent,
             Self::Unknown(_)
             | Self::TimedOut
             | Self::TypeMismatch
@@ -121,6 +131,13 @@ impl CallError {
             | Self::Skipped
             | Self::WaitTimedOut => false,
         }
+    }
+}
+
+impl<S: StateMachine> Handle<S> {
+    /// Fails if the node needs this thread to answer.
+    pub(crate) fn check_may_wait(&self, was_sent: bool) -> Result<(), CallError> {
+        if self.would_deadlock() { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 }
 
@@ -160,11 +177,12 @@ impl<R: Replicated> TypedHandle<R> {
     /// # Errors
     /// [`CallError`] says whether the command may have taken effect.
     pub fn call(&self, command: &R::Command) -> Result<R::Reply, CallError> {
+        self.handle.check_may_wait(false)?;
         let command = encode(command)?;
-        let clock = SystemClock::new();
+        let begin = Instant::now();
         let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE, unix_millis());
         loop {
-            let remaining = || self.timeout.saturating_sub(clock.now());
+            let remaining = || self.timeout.saturating_sub(begin.elapsed());
             let end = self.handle.propose(command.clone()).wait(remaining());
             let refusal = match end.map_err(|_| CallError::TimedOut).and_then(result_of) {
                 Ok(Stored(reply)) => return Ok(reply),
@@ -203,7 +221,8 @@ impl<R: Replicated> TypedHandle<R> {
         &self,
         read: impl FnOnce(&R) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        let (clock, read) = (SystemClock::new(), Arc::new(Mutex::new(Some(read))));
+        self.handle.check_may_wait(false)?;
+        let (begin, read) = (Instant::now(), Arc::new(Mutex::new(Some(read))));
         let result = Arc::new(Mutex::new(None));
         loop {
             let (read, slot) = (Arc::clone(&read), Arc::clone(&result));
@@ -211,7 +230,7 @@ impl<R: Replicated> TypedHandle<R> {
                 let read = read.lock().take();
                 *slot.lock() = read.map(|read| catch_unwind(AssertUnwindSafe(|| read(state))));
             });
-            let remaining = || self.timeout.saturating_sub(clock.now());
+            let remaining = || self.timeout.saturating_sub(begin.elapsed());
             let end = self.handle.query_at(query, self.consistency).wait(remaining());
             match end.map_err(|_| CallError::TimedOut).and_then(result_of) {
                 // The node has a timeout of its own, which may be shorter. The closure has not run.

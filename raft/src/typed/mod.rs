@@ -45,8 +45,7 @@
 //!
 //! # Large states
 //! To take a snapshot, the library clones the state on the state machine's thread, and encodes the clone on another
-//! thread. While the state is cloned, no command is applied. Unless the state machine has [its own
-//! thread](crate::runtime::ApplyOn::OwnThread), the node also sends no heartbeats during that time. While the clone is
+//! thread. While the state is cloned, no command is applied. While the clone is
 //! encoded, there are two copies of the state in memory.
 //!
 //! Neither matters for a state of a few tens of megabytes. For a larger state, keep its parts in persistent maps

@@ -19,6 +19,7 @@ use crate::{
     consensus::NodeId,
     env::PerProcess,
     group::GroupId,
+    runtime::wait_for_descriptor,
     storage::{FileSystem, sync_directories_above},
     util::atomic_file,
 };
@@ -110,16 +111,16 @@ impl Place {
     /// ends before that, [`enter`](Self::enter) empties the directory again.
     pub(super) fn empty(&self) -> io::Result<()> {
         let files = &self.states.files;
-        atomic_file::write(&**files, &self.unfinished, &[])?;
-        files.remove_directory(&self.path)?;
+        wait_for_descriptor(|| atomic_file::write(&**files, &self.unfinished, &[]))?;
+        wait_for_descriptor(|| files.remove_directory(&self.path))?;
         files.create_directories(&self.path)?;
-        files.sync_directory(&self.states.path)
+        wait_for_descriptor(|| files.sync_directory(&self.states.path))
     }
 
     /// Marks the state in the directory as complete.
     pub(super) fn finish(&self) -> io::Result<()> {
         self.states.files.remove(&self.unfinished)?;
-        self.states.files.sync_directory(&self.states.path)
+        wait_for_descriptor(|| self.states.files.sync_directory(&self.states.path))
     }
 
     /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter) removes it.
@@ -135,7 +136,7 @@ impl Place {
 
     /// Makes the names of the files in the directory durable, because not every database does this itself.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.states.files.sync_directory(&self.path)
+        wait_for_descriptor(|| self.states.files.sync_directory(&self.path))
     }
 }
 

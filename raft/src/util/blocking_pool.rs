@@ -1,13 +1,10 @@
-//! Threads for work that may take long: making snapshots, reading in the background, and waiting for the end of a node.
+//! Threads for work that may take long: making snapshots, and reading in the background.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
-use crate::{
-    env::{
-        sync::{Condvar, Mutex},
-        thread,
-    },
-    util::latch::{Ended, LatchGuard},
+use crate::env::{
+    sync::{Condvar, Mutex},
+    thread,
 };
 
 /// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
@@ -35,14 +32,12 @@ struct State {
 struct Waiting {
     number: u64,
     task: Task,
-    alive: LatchGuard,
 }
 
 /// A task that was passed to the threads.
 pub(crate) struct TaskHandle {
     pool: Arc<BlockingPool>,
     number: u64,
-    ended: Ended,
 }
 
 type Task = Box<dyn FnOnce() + Send>;
@@ -63,12 +58,11 @@ impl BlockingPool {
         state.busy + state.waiting.len()
     }
 
-    /// Runs a task. If all threads are busy, it has to wait for earlier ones. The caller can wait for its end.
+    /// Runs a task. If all threads are busy, it has to wait for earlier ones.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
     pub(crate) fn run(self: &Arc<Self>, task: Task) -> io::Result<TaskHandle> {
-        let (alive, ended) = LatchGuard::new();
         let mut state = self.state.lock();
         if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
             let own = Arc::clone(self);
@@ -82,10 +76,10 @@ impl BlockingPool {
         }
         state.count += 1;
         let number = state.count;
-        state.waiting.push_back(Waiting { number, task, alive });
+        state.waiting.push_back(Waiting { number, task });
         drop(state);
         self.has_task.notify_one();
-        Ok(TaskHandle { pool: Arc::clone(self), number, ended })
+        Ok(TaskHandle { pool: Arc::clone(self), number })
     }
 
     fn work(&self) {
@@ -94,7 +88,7 @@ impl BlockingPool {
             if state.waiting.is_empty() && !self.keep_alive.is_zero() {
                 self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
             }
-            let Some(Waiting { task, alive, .. }) = state.waiting.pop_front() else {
+            let Some(Waiting { task, .. }) = state.waiting.pop_front() else {
                 state.threads -= 1;
                 return;
             };
@@ -102,7 +96,6 @@ impl BlockingPool {
             drop(state);
             // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
             let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
-            drop(alive);
             state = self.state.lock();
             state.busy -= 1;
         }
@@ -119,11 +112,6 @@ impl TaskHandle {
         // Drop this after the lock is released.
         drop(called_off);
     }
-
-    /// Waits for the end of the task, at most for `timeout`. Returns whether it has ended.
-    pub(crate) fn wait(&self, timeout: Duration) -> bool {
-        self.ended.wait(timeout)
-    }
 }
 
 #[cfg(test)]
@@ -133,8 +121,6 @@ mod tests {
     use crossbeam_channel::bounded;
 
     use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
@@ -150,24 +136,23 @@ mod tests {
                 assert!(!number.is_multiple_of(10), "a mistake ends only itself");
             }))
         };
-        let ends: Vec<_> = (0..100).map(|number| task(number).unwrap()).collect();
-        assert!(ends.iter().all(|end| end.wait(TIMEOUT)));
-        assert_eq!(done.load(Ordering::SeqCst), 100);
-        assert!(most.load(Ordering::SeqCst) <= 2);
+        (0..100).for_each(|number| drop(task(number).unwrap()));
         while pool.state.lock().threads > 0 {
             thread::yield_now();
         }
+        assert_eq!(done.load(Ordering::SeqCst), 100);
+        assert!(most.load(Ordering::SeqCst) <= 2);
     }
 
     #[test]
     fn what_is_called_off_before_it_has_begun_ends_at_once() {
         let pool = BlockingPool::new("test".to_owned(), 1);
         let (go_on, may_go_on) = bounded::<()>(0);
-        let first = pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
-        let second = pool.run(Box::new(|| panic!("it was cancelled"))).unwrap();
-        second.cancel();
-        assert!(second.wait(Duration::ZERO) && !first.wait(Duration::ZERO));
+        pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
+        let held = Arc::new(());
+        let own = Arc::clone(&held);
+        pool.run(Box::new(move || drop(own))).unwrap().cancel();
+        assert_eq!((Arc::strong_count(&held), pool.tasks()), (1, 1));
         drop(go_on);
-        assert!(first.wait(TIMEOUT));
     }
 }

@@ -6,14 +6,9 @@
 use std::{
     error::Error,
     io::{self, ErrorKind},
-    time::Duration,
 };
 
-use crate::env::{is_out_of_descriptors, thread};
-
-/// The number of attempts, and the pause between two of them. Together, this is 10 s.
-const ATTEMPTS: usize = 200;
-const PAUSE: Duration = Duration::from_millis(50);
+use crate::env::is_out_of_descriptors;
 
 /// Returns whether a call failed only because of a shortage, so that it may succeed later.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
@@ -21,20 +16,14 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
         error.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge | ErrorKind::OutOfMemory
     );
-    // `ErrorKind` has no name for a lack of descriptors, so an error that adds the file's name has it only as its source.
-    let cause = error.source().and_then(<dyn Error>::downcast_ref);
-    is_full || is_out_of_descriptors(error) || cause.is_some_and(is_shortage)
+    is_full || lacks_descriptor(error)
 }
 
-/// Makes a call without which the thread cannot continue. During a shortage, tries again for up to 10 s.
-pub(crate) fn wait_out<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    for _ in 1..ATTEMPTS {
-        match call() {
-            Err(error) if is_shortage(&error) => thread::sleep(PAUSE),
-            result => return result,
-        }
-    }
-    call()
+/// Returns whether a call failed because the process or the system has no free file descriptor.
+pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
+    // `ErrorKind` has no name for this, so an error that adds the file's name has it only as its source.
+    is_out_of_descriptors(error)
+        || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
 }
 
 #[cfg(test)]
@@ -49,14 +38,6 @@ mod tests {
         let named = |number: rustix::io::Errno| io::Error::other(Named(number.into()));
         assert!(is_shortage(&named(rustix::io::Errno::MFILE)));
         assert!(!is_shortage(&named(rustix::io::Errno::IO)));
-    }
-
-    #[test]
-    fn a_shortage_is_waited_out_and_a_failure_is_told_at_once() {
-        let mut errors = vec![rustix::io::Errno::MFILE, rustix::io::Errno::NOMEM];
-        assert!(wait_out(|| errors.pop().map_or(Ok(()), |error| Err(error.into()))).is_ok());
-        let mut errors = vec![rustix::io::Errno::IO];
-        assert!(wait_out(|| errors.pop().map_or(Ok(()), |error| Err(error.into()))).is_err());
     }
 
     #[test]

@@ -7,10 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    NodeId, TcpOptions, TcpTransport, logging,
-    transport::tcp::{ConnectionRefusal, Identity},
-};
+use quorate::{NodeId, TcpOptions, TcpTransport, logging, transport::tcp::Identity};
 
 use crate::files;
 
@@ -38,7 +35,7 @@ fn add(path: &Path) {
     let one = bind(1, 1001, TcpOptions { incarnations: Some(file.clone()), ..TcpOptions::default() });
     let two = bind(2, 1002, TcpOptions::default());
     one.set_peer(NodeId(2), two.local_address().to_string());
-    wait_until("node 1 knows node 2", || one.statistics().peer(NodeId(2)).unwrap().is_connected);
+    wait_until("node 1 knows node 2", || one.connected_peers() == [NodeId(2)]);
     fs::copy(file, path).unwrap();
 }
 
@@ -55,11 +52,11 @@ fn files_of_every_version_tell_a_peer_that_has_lost_its_data() {
         let one = bind(1, 1001, TcpOptions { incarnations: Some(copy), ..TcpOptions::default() });
         let (same, other) = (bind(2, 1002, TcpOptions::default()), bind(2, 9999, TcpOptions::default()));
         one.set_peer(NodeId(2), other.local_address().to_string());
-        let two = || one.statistics().peer(NodeId(2)).unwrap();
         wait_until("node 2 is refused, because it has another store", || {
-            two().refused(ConnectionRefusal::Incarnation) > 0
+            let is_counted = |line: &str| line.contains("reason=\"incarnation\"") && !line.ends_with(" 0");
+            one.metrics().to_string().lines().any(is_counted)
         });
         one.set_peer(NodeId(2), same.local_address().to_string());
-        wait_until("node 2 is let in", || two().is_connected);
+        wait_until("node 2 is let in", || one.connected_peers() == [NodeId(2)]);
     }
 }

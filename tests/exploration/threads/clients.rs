@@ -18,10 +18,7 @@ use crate::{
         thread::{Thread, current},
     },
     explore,
-    runtime::{
-        Completion, Outcome, RefusalReason, ReplySender, StillPending, Ticket, UnknownReason,
-        clock::SystemClock, main_loop::channel::channel,
-    },
+    runtime::{Completion, Outcome, RefusalReason, StillPending, Ticket, UnknownReason, Waiter},
     util::notifier::Notifier,
 };
 
@@ -110,38 +107,14 @@ fn a_client_learns_that_the_node_has_stopped_or_panicked() {
     }
 }
 
-/// The node answers the requests that it has received, and then closes the channel, as `RunningNode` does.
-#[test]
-fn a_client_that_sends_a_request_while_the_node_stops_gets_an_outcome() {
-    explore(3, || {
-        let (sender, mut requests) = channel();
-        let clients = [0; 2].map(|_| {
-            let sender = sender.clone();
-            thread::spawn(move || {
-                let (completion, ticket) = Completion::ticket();
-                // If the channel is closed, this drops the request.
-                drop(sender.send(completion, 2));
-                let outcome = ticket.wait(TIMEOUT).unwrap();
-                assert!(outcome == Outcome::Applied(7) || outcome == STOPPED, "{outcome:?}");
-            })
-        });
-        while let Some(request) = requests.take() {
-            request.complete(Outcome::Applied(7));
-        }
-        sender.close();
-        while requests.take().is_some() {}
-        clients.into_iter().for_each(|client| client.join().unwrap());
-    });
-}
-
 /// The applier answers the first command of a batch, while the main loop stops and drops the second.
 #[test]
 fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
     explore(3, || {
-        let (together, ticket) = Completion::<u32>::many(2);
-        let mut rest = ReplySender::from(together);
-        let first = rest.split_front(1).expecting::<u32>();
-        let applier = thread::spawn(move || drop(first.respond(&mut [7].into_iter(), &SystemClock::new())));
+        let (completion, ticket) = Completion::ticket();
+        let mut rest = Waiter::new::<u32>(2, |outcome| completion.fill(outcome));
+        let first = rest.split_front(1);
+        let applier = thread::spawn(move || drop(first.complete([Outcome::Applied(7_u32)])));
         let main_loop = thread::spawn(move || drop(rest));
         let partly = Outcome::Unknown(UnknownReason::PartlyApplied { applied: 1 });
         assert_eq!(ticket.wait(TIMEOUT).unwrap(), partly);

@@ -4,7 +4,7 @@
 //! No time passes here, so no wait ends because of its timeout, unless that is zero. If a thread is not woken for some
 //! news, it sleeps for ever, and the test fails with a deadlock.
 
-pub(crate) use std::{thread_local as per_thread, time::Instant};
+pub(crate) use std::time::Instant;
 
 pub(crate) mod thread {
     use std::time::Duration;
@@ -16,10 +16,6 @@ pub(crate) mod thread {
     }
 }
 
-pub(crate) mod channel {
-    pub(crate) use crossbeam_channel::TrySendError;
-}
-
 pub(crate) mod sync {
     use std::{
         ops::{Deref, DerefMut},
@@ -27,7 +23,7 @@ pub(crate) mod sync {
         time::{Duration, Instant},
     };
 
-    pub(crate) use loom::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
+    pub(crate) use loom::sync::atomic::{AtomicUsize, Ordering};
 
     /// A mutex with the methods of `parking_lot`.
     #[derive(Default)]

@@ -11,8 +11,8 @@ mod backups;
 mod clients;
 mod connections;
 mod env;
+mod jobs;
 mod quiesce;
-mod scheduler;
 
 use std::{
     io::{self, Write as _},
@@ -28,44 +28,29 @@ use quorate_consensus as consensus;
 #[expect(dead_code, unreachable_pub, reason = "the rest of the library uses more of these files")]
 mod runtime {
     pub(crate) use request::{
-        completion::{Completion, ReplySender},
+        batch::Waiter,
         outcome::{Outcome, RefusalReason, UnknownReason},
-        ticket::{StillPending, Ticket},
+        ticket::{Completion, StillPending, Ticket},
     };
 
-    pub(crate) mod request {
-        pub(crate) mod batch;
-        pub(crate) mod completion;
-        pub(crate) mod outcome;
-        pub(crate) mod ticket;
+    /// No thread here is an applier or a main loop.
+    #[derive(Clone, Copy)]
+    pub(crate) enum ThreadRole {
+        None,
+    }
 
-        pub(crate) mod metrics {
-            use std::time::Duration;
-
-            /// Measures nothing.
-            pub(crate) struct RequestMetrics;
-
-            impl RequestMetrics {
-                pub(crate) fn record<T>(
-                    &self,
-                    _outcome: &super::outcome::Outcome<T>,
-                    _took: Duration,
-                    _requests: usize,
-                ) {
-                }
-            }
+    impl ThreadRole {
+        pub(crate) const fn needs_this_thread(self) -> bool {
+            false
         }
     }
 
-    pub(crate) mod scheduler {
-        pub(crate) mod run_queue;
-        pub(crate) mod ticker;
+    pub(crate) mod job_queue;
 
-        /// A main loop.
-        pub(crate) trait Runnable: Send + Sync {
-            fn ticks(&self) -> &ticker::Ticks;
-            fn run(&self);
-        }
+    pub(crate) mod request {
+        pub(crate) mod batch;
+        pub(crate) mod outcome;
+        pub(crate) mod ticket;
     }
 
     pub(crate) mod quiesce {
@@ -73,49 +58,11 @@ mod runtime {
 
         pub(crate) use crate::quiesce::{FailureDetector, QuiesceSignal, QuiesceSignals};
     }
-
-    pub(crate) mod main_loop {
-        pub(crate) mod channel;
-    }
-
-    pub(crate) mod clock {
-        use std::time::Duration;
-
-        pub(crate) trait Clock {
-            fn now(&self) -> Duration;
-        }
-
-        /// Every tick is due at once.
-        pub(crate) fn next_tick_at(_tick: Duration, now: Duration) -> Duration {
-            now
-        }
-
-        /// A clock that stands still.
-        #[derive(Clone, Copy, PartialEq, Eq)]
-        pub(crate) struct SystemClock;
-
-        impl SystemClock {
-            pub(crate) fn new() -> Self {
-                Self
-            }
-
-            pub(crate) fn since(&self, _earlier: &Self) -> Duration {
-                Duration::ZERO
-            }
-        }
-
-        impl Clock for SystemClock {
-            fn now(&self) -> Duration {
-                Duration::ZERO
-            }
-        }
-    }
 }
 
 #[path = "../../../raft/src/util"]
 mod util {
     pub(crate) mod notifier;
-    pub(crate) mod push_exact;
 }
 
 mod group {

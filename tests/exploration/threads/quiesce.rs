@@ -1,24 +1,14 @@
 //! Nodes quiesce while something happens for which they must be awake.
 
-use std::{
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use loom::thread;
 
 use crate::{
-    env::sync::{AtomicUsize, Mutex, Ordering},
+    env::sync::Mutex,
     explore,
     group::GroupId,
-    runtime::{
-        clock::SystemClock,
-        quiesce::registry::{Registration, Registry, SignalSink},
-        scheduler::{
-            Runnable, run_queue,
-            ticker::{TickScheduler, Ticks},
-        },
-    },
+    runtime::quiesce::registry::{Registration, Registry, SignalSink},
 };
 
 /// The failure detector of a server with one follower, whose leader is on another server. Its rules are those of the
@@ -123,107 +113,5 @@ fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_a
         stop.join().unwrap();
         registry.change(FailureDetector::on_death_of_leader);
         assert!(!follower.run(&registration, is_quiesced));
-    });
-}
-
-const TICK: Duration = Duration::from_millis(50);
-
-/// A node that needs a tick to finish a command, and quiesces in the next one.
-struct Node {
-    own: Weak<Self>,
-    ticker: TickScheduler,
-    calls: run_queue::RunState,
-    ticks: Ticks,
-    mailbox: AtomicUsize,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    /// The commands that the node has received, and not finished.
-    open: usize,
-    finished: usize,
-    is_quiesced: bool,
-}
-
-impl Node {
-    fn start() -> Arc<Self> {
-        let node = Arc::new_cyclic(|own| Self {
-            own: Weak::clone(own),
-            ticker: TickScheduler::default(),
-            calls: run_queue::RunState::default(),
-            ticks: Ticks::default(),
-            mailbox: AtomicUsize::new(0),
-            state: Mutex::default(),
-        });
-        node.ticker.add(TICK, &node.runnable(), Duration::ZERO);
-        node
-    }
-
-    fn runnable(&self) -> Arc<dyn Runnable> {
-        self.own.upgrade().unwrap()
-    }
-
-    fn propose(&self) {
-        self.mailbox.fetch_add(1, Ordering::Relaxed);
-        self.call();
-    }
-
-    /// Runs the loop until it is not called any more, unless another thread does.
-    fn call(&self) {
-        let mut is_wanted = self.calls.call();
-        while is_wanted && self.calls.begin() {
-            self.turn();
-            is_wanted = self.calls.end();
-        }
-    }
-
-    /// Does the same as `RunningNode::run`.
-    fn turn(&self) {
-        let mut state = self.state.lock();
-        let arrived = self.mailbox.swap(0, Ordering::Relaxed);
-        if arrived > 0 {
-            state.open += arrived;
-            state.is_quiesced = false;
-        } else if state.open > 0 {
-            state.finished += state.open;
-            state.open = 0;
-        } else {
-            state.is_quiesced = true;
-        }
-        if self.ticks.want(!state.is_quiesced) {
-            self.ticker.resume(TICK, &self.runnable(), Duration::ZERO);
-        }
-    }
-
-    /// Lets a tick pass. Returns the number of nodes that get it.
-    fn tick(&self) -> usize {
-        let due = self.ticker.wait(&SystemClock::new()).unwrap();
-        due.iter().for_each(|node| node.run());
-        due.len()
-    }
-}
-
-impl Runnable for Node {
-    fn ticks(&self) -> &Ticks {
-        &self.ticks
-    }
-
-    fn run(&self) {
-        self.call();
-    }
-}
-
-#[test]
-fn a_command_that_arrives_while_its_node_falls_asleep_is_finished() {
-    explore(3, || {
-        let node = Node::start();
-        let own = Arc::clone(&node);
-        let clock = thread::spawn(move || (0..3).map(|_| own.tick()).sum::<usize>());
-        node.propose();
-        clock.join().unwrap();
-        while node.state.lock().finished == 0 {
-            assert_eq!(node.tick(), 1, "the node is awake and gets no ticks");
-        }
     });
 }

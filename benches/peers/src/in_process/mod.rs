@@ -16,16 +16,13 @@
 //!
 //! Many commands at a time go through `client_write_many` there, and `propose_all` here. Where there are many clients, each
 //! is a thread that waits for its one command, on both sides.
-//!
-//! Ours is told that its state machine never blocks ([`ApplyOn::AnyThread`]), so that a client which waits may run the nodes'
-//! loops itself.
 
 mod idle;
 mod openraft;
 
 use std::{fmt, time::Duration};
 
-use quorate::{Options as NodeOptions, runtime::ApplyOn};
+use quorate::Options as NodeOptions;
 use quorate_benches::{in_process::Cluster, load::Load};
 
 pub use self::idle::IdleNodes;
@@ -83,8 +80,7 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
 }
 
 fn measure(case: Case, options: &Options) -> Result<Vec<Row>, Failure> {
-    let never_blocks = NodeOptions { apply_on: ApplyOn::AnyThread, ..NodeOptions::default() };
-    let (ours, theirs) = (Cluster::start(&never_blocks)?, openraft::Cluster::start()?);
+    let (ours, theirs) = (Cluster::start(&NodeOptions::default())?, openraft::Cluster::start()?);
     let turn = options.turn(TURN);
     let our_load = || match case {
         Case::One { outstanding } => ours.load(outstanding, turn),

@@ -9,7 +9,6 @@ mod corruption;
 mod drawing;
 mod fault;
 mod profile;
-mod serde_apply_on;
 mod serde_micros;
 mod settings;
 #[cfg(test)]

@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{serde_apply_on, serde_micros};
+use super::serde_micros;
 use quorate::{
-    Config, ConfigOverrides, LogIndex, NodeId,
-    internals::Overrides,
-    runtime::{ApplyOn, Options},
-    storage::DiskOptions,
+    Config, ConfigOverrides, LogIndex, NodeId, internals::Overrides, runtime::Options, storage::DiskOptions,
 };
 
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].
@@ -117,10 +114,6 @@ settings! {
         max_pending_requests: usize,
         request_timeout: Option<Duration>,
         stop_transfer_ticks: u32,
-        #[serde(with = "serde_apply_on")]
-        apply_on: ApplyOn,
-        catch_up_rounds: u32,
-        catch_up_ticks: u32,
         compact_after_bytes: usize,
         keep_entries: u64,
         catch_up_log_bytes: u64,
@@ -134,8 +127,7 @@ settings! {
     }
     Overrides {
         max_pending_messages: usize = 4_096,
-        max_messages_per_turn: usize = 1_024,
-        max_requests_per_turn: usize = 1_024,
+        max_events_per_iteration: usize = 1_024,
         #[serde(with = "serde_micros")]
         stop_timeout: Duration = Duration::from_secs(10),
         snapshot_expansion_factor: u32 = 4,

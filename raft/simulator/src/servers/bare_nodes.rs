@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, io::Read, sync::Arc, time::Duration};
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate::{
-    Consistency, DiskLog, DiskOptions, Envelope, GroupId, Handle, LogIndex, Membership, Node, NodeId,
-    Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, Transport,
+    Consistency, DiskLog, DiskOptions, Envelope, GroupId, Handle, Inbox as _, LogIndex, Membership, Node,
+    NodeId, Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, Transport,
     runtime::{StopReason, Ticket},
     typed, wire,
 };
@@ -177,11 +177,12 @@ impl Program {
                 (host.has_started, host.is_leader) = (true, is_leader);
                 std::mem::take(&mut host.orders)
             }) {
-                match op {
+                let handle = handle.clone();
+                os::spawn("operator", move || match op {
                     AdminOp::Transfer(_) => drop(handle.transfer_leader(node)),
-                    AdminOp::Demote(_) => drop(handle.add_learner(node)),
-                    _ => drop(handle.add_voter(node)),
-                }
+                    AdminOp::Demote(_) => drop(handle.add_learner(node, 100 * TICK)),
+                    _ => drop(handle.add_voter(node, 100 * TICK)),
+                });
             }
             if let Some(reason) = handle.stop_reason() {
                 return Ok(reason);
@@ -200,7 +201,7 @@ impl Program {
                 first => Err(first.map_or(LATE_MAX, |first| first.key().0 - now)),
             });
             match next {
-                Ok(bytes) => handle.deliver_many(wire::decode(bytes)),
+                Ok(bytes) => wire::decode(bytes).into_iter().for_each(|envelope| handle.deliver(envelope)),
                 Err(wait) => drop(woken.recv_timeout(wait.min(TICK))),
             }
         }

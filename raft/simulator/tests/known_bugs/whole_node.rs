@@ -8,8 +8,9 @@ use std::{
 use bytes::Bytes;
 use harness::envelope;
 use quorate::{
-    Config, DiskLog, DiskOptions, Entries, EntryId, Envelope, GroupId, LogIndex, Membership, Message, Node,
-    NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine, StorageWriter, Transport,
+    Config, DiskLog, DiskOptions, Entries, EntryId, Envelope, GroupId, Inbox as _, LogIndex, Membership,
+    Message, Node, NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine, StorageWriter,
+    Transport,
     internals::Overrides,
     runtime::{NodeStatus, StartError, StopReason},
 };
@@ -151,7 +152,7 @@ impl WholeNode {
         let config = Config { applied: texts.state().applied, ..Config::new(NodeId(1), 1) };
         let mut options = Options::default();
         // Each message then causes a write of its own.
-        options.overrides.max_messages_per_turn = 1;
+        options.overrides.max_events_per_iteration = 1;
         let logger = Logger::root(Discard, o!());
         self.process = Some(Node::start(config, options, texts.clone(), storage, self.sent.clone(), logger)?);
         Ok(())

@@ -235,7 +235,7 @@ impl Admin {
         path: impl AsRef<Path>,
         progress: impl FnMut(Progress) + Send + 'static,
     ) -> Operation {
-        let (remote, path) = (Arc::clone(&self.remote), path.as_ref().to_owned());
+        let (remote, path) = (Arc::clone(&self.remote), crate::env::fs::absolute(path));
         spawn(move |obstacle| {
             obstacle.set("the backup is being downloaded");
             remote.save_backup(&path, progress)

@@ -113,7 +113,7 @@ impl Cluster {
         let replica = self.running_replica(group).ok_or("it runs no replica")?;
         self.store_state(&replica)?;
         let export = self.retry(CATCH_UP_TIMEOUT, |rest| {
-            if replica.node.reached() <= after {
+            if replica.node.last_applied() <= after {
                 self.extend_log(&replica);
                 return None;
             }
@@ -126,7 +126,7 @@ impl Cluster {
     /// Has a replica that was chosen as the right one store its state. Otherwise it would apply its log again after a
     /// restart, perhaps with another result.
     fn store_state(&self, replica: &Replica) -> Result<(), String> {
-        let (node, last, mut is_first) = (&replica.node, replica.node.reached(), true);
+        let (node, last, mut is_first) = (&replica.node, replica.node.last_applied(), true);
         let failed_before = node.status().counters.snapshots_failed;
         let stored = self.retry(OPERATION_TIMEOUT, |_| {
             let status = node.status();

@@ -82,11 +82,10 @@ impl Discovery {
     fn is_complete(&self) -> bool {
         let context = &self.cluster.context;
         let Some(transport) = &context.transport else { return true };
-        let (listed, peers) = (context.metadata.listed_addresses(), transport.statistics().peers());
-        let is_connected = |node: &NodeId| peers.iter().any(|peer| peer.node == *node && peer.is_connected);
+        let listed = context.metadata.listed_addresses();
         self.cluster.main.node.status().core.leader.is_some()
             && listed == context.metadata.addresses()
-            && listed.keys().all(|node| *node == context.server || is_connected(node))
+            && listed.keys().all(|node| *node == context.server || transport.is_connected(*node))
     }
 }
 

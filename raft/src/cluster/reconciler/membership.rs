@@ -22,8 +22,8 @@ use crate::{
 /// The shortest and the longest pause while a learner catches up.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// The interval at which a promotion that takes long checks whether its learners are still running.
-const PROMOTION_CHECK: Duration = Duration::from_secs(1);
+/// A learner that lacks more committed entries than this is not promoted, because commits might have to wait for it.
+const LAG_MAX: u64 = 4_096;
 
 impl Cluster {
     /// Returns the members that a group should have. `None` if there is no such group.
@@ -107,7 +107,7 @@ impl MembershipTask {
             let (step, problems) = self.plan(group, &desired, &status).await;
             match step {
                 Step::Change { voters, learners } => {
-                    self.change(&status, voters, learners).await?;
+                    self.change(&status.membership, &voters, &learners).await?;
                     pauses.reset();
                 }
                 Step::Wait => sleep(pauses.next()).await,
@@ -158,7 +158,10 @@ impl MembershipTask {
         let mut has_log = BTreeSet::new();
         for (node, progress) in status.progress.iter().filter(|(node, _)| membership.learners.contains(node))
         {
-            if progress.matched >= *self.targets.entry(*node).or_insert(status.last_index) {
+            let target = *self.targets.entry(*node).or_insert(status.last_index);
+            if progress.matched >= target
+                && progress.matched.0.saturating_add(LAG_MAX) >= status.hard_state.commit.0
+            {
                 has_log.insert(*node);
             }
         }
@@ -205,42 +208,17 @@ impl MembershipTask {
         Ok((node, has_log && (group != GroupId::MAIN || self.cluster.join_obstacle_of(node).await.is_none())))
     }
 
-    /// Changes the membership. The node itself lets new voters catch up with the end of the log first. That would block all
-    /// other changes if one of them has died, so it is removed in that case.
-    async fn change(
-        &self,
-        status: &Status,
-        voters: Vec<NodeId>,
-        learners: Vec<NodeId>,
-    ) -> Result<(), String> {
+    /// Changes the membership, and waits until that is settled.
+    async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), String> {
         debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
-        debug_assert!(
-            voters.iter().all(|voter| status.membership.contains(*voter)),
-            "a voter is first a learner"
-        );
-        let (node, group) = (&self.replica.node, self.replica.group);
-        let promoted: Vec<_> =
-            voters.iter().copied().filter(|new| !status.membership.voters.contains(*new)).collect();
-        let mut ticket = node.set_membership(voters, learners);
-        loop {
-            if let Some(outcome) = timeout(PROMOTION_CHECK, &mut ticket).await {
-                return result_of(Some(outcome));
-            }
-            for new in &promoted {
-                if !self.cluster.is_running(group, *new).await
-                    && node.status().core.membership.learners.contains(new)
-                {
-                    // The outcome shows in `ticket`.
-                    drop(node.remove(*new));
-                }
-            }
-        }
+        debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a voter is first a learner");
+        result_of(Some(self.replica.node.replace_membership(from, voters, learners).await))
     }
 
     /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the membership.
     async fn record(&self, membership: &Membership, commands: &[SystemCommand]) -> Result<(), String> {
-        let voters = membership.voters.incoming.nodes().to_vec();
-        let settled = self.replica.node.set_membership(voters, membership.learners.clone());
+        let voters = membership.voters.incoming.nodes();
+        let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);
         result_of(timeout(RESPONSE_TIMEOUT, settled).await)?;
         result_of(timeout(RESPONSE_TIMEOUT, self.cluster.propose(commands)).await)
     }

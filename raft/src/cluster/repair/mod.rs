@@ -146,13 +146,15 @@ impl Repairs {
         let Some(replica) = self.cluster.running_replica(group) else {
             return "its replica is starting or stopping".to_owned();
         };
-        if replica.node.reached() >= index {
+        if replica.node.last_applied() >= index {
             self.snapshotting.insert(group);
             block_on(timeout(PROBE_TIMEOUT, replica.node.discard_log(index, true)));
             return "it is making a snapshot to replace them".to_owned();
         }
         // The leader sends no snapshot, because this log matches its own.
-        if let Some((from, least)) = in_other_state.filter(|(_, least)| replica.node.reached().0 < *least) {
+        if let Some((from, least)) =
+            in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least)
+        {
             // The node refuses the pause while it still saves the copy of an earlier round.
             if let Some(Outcome::Applied(pause)) =
                 block_on(timeout(PROBE_TIMEOUT, replica.node.pause_for_rebuild()))

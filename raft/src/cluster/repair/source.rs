@@ -8,7 +8,7 @@ use crate::{
     group::GroupId,
     protocol::{ReplicaSummary, Response},
     replica::Replica,
-    runtime::{Export, Outcome, open_checkpoint_marker},
+    runtime::{Consistency, Export, Outcome, open_checkpoint_marker},
     storage::DiskLog,
     task::{block_on, timeout},
     wire,
@@ -38,8 +38,9 @@ impl RepairSource {
         let replica = self.replica(group);
         let leader = replica.as_ref().filter(|replica| replica.leads());
         let leads_in = leader.map(|leader| leader.node.status().core.hard_state.term.0);
-        let applied =
-            replica.filter(|replica| replica.failed_at().is_none()).map(|replica| replica.node.reached());
+        let applied = replica
+            .filter(|replica| replica.failed_at().is_none())
+            .map(|replica| replica.node.last_applied());
         let state = applied
             .max(self.stored_snapshot(group).map(|snapshot| snapshot.last.index))
             .unwrap_or_default()
@@ -76,8 +77,9 @@ impl RepairSource {
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least) {
             Export::of(stored)
         } else {
-            let export = replica
-                .and_then(|replica| block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_applied())));
+            let export = replica.and_then(|replica| {
+                block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))
+            });
             export.and_then(Outcome::applied).ok_or("it has no such state any more")?
         };
         state_copy::write(export, output).map_err(|error| error.to_string())

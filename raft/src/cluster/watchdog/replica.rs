@@ -11,7 +11,7 @@ use crate::{
     group::{GroupId, server_of},
     health::{Condition, Kind, raise},
     replica::Replica,
-    runtime::{NodeStatus, TimedCall},
+    runtime::{Call, NodeStatus},
 };
 
 /// What the watchdog remembers about a replica.
@@ -55,7 +55,7 @@ impl Check<'_> {
             .or(without_tick)
             .map(|lasted| (call.filter(|_| in_call.is_some()).map(|(call, _)| call), lasted));
         // The status of a replica that does not run says nothing about its followers.
-        let is_running = self.is_running(name, &status, stall, replica.node.reached().0);
+        let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);
         let has_caught_up = is_running && self.has_caught_up(name, &status, monitor);
         let all_keep_up = is_running && self.followers_keep_up(replica.group, &status, monitor);
         // The node raises the conditions for a missing leader and a full disk itself.
@@ -69,7 +69,7 @@ impl Check<'_> {
         &mut self,
         name: &str,
         status: &NodeStatus,
-        stall: Option<(Option<TimedCall>, Duration)>,
+        stall: Option<(Option<Call>, Duration)>,
         reached: u64,
     ) -> bool {
         if let Some(reason) = &status.stopped {
@@ -83,7 +83,7 @@ impl Check<'_> {
         }
         match (stall, &status.failure) {
             // A large snapshot takes this long, and a restart would only begin it again.
-            (Some((Some(TimedCall::Restore), lasted)), _) => raise!(
+            (Some((Some(Call::Restore), lasted)), _) => raise!(
                 self.detect(name, Kind::CatchingUp),
                 Kind::CatchingUp,
                 "this replica has been loading a snapshot for {lasted:.0?}"

@@ -20,9 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Driver;
 use crate::{
-    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, Ready, StateRole, Term},
+    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
     state_machine::{StateMachine, Timestamp},
 };
 
@@ -56,9 +55,9 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     /// Returns the clock for a node with the state machine `S`, or `None` if that does not measure time.
-    pub(super) fn of<S: StateMachine>() -> Option<Box<Self>> {
+    pub(super) fn of<S: StateMachine>() -> Option<Self> {
         S::time_command()?;
-        Some(Box::new(Self {
+        Some(Self {
             stamp: S::stamp,
             time_command: S::time_command,
             read_at: Duration::ZERO,
@@ -69,10 +68,12 @@ impl LogClock {
             origin: (Term::ZERO, Duration::ZERO),
             last_request: Duration::ZERO,
             next_deadline: None,
-        }))
+        })
     }
 
-    fn advance(&mut self, read_at: Duration) {
+    /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived, and before it is
+    /// added to the log.
+    pub(crate) fn advance(&mut self, read_at: Duration) {
         let passed = read_at.saturating_sub(std::mem::replace(&mut self.read_at, read_at));
         if self.has_leader {
             self.now += passed;
@@ -80,7 +81,7 @@ impl LogClock {
     }
 
     /// Records the leader and the new entries in a `Ready`.
-    pub(super) fn on_ready(&mut self, ready: &Ready) {
+    pub(crate) fn on_ready(&mut self, ready: &Ready) {
         if let Some(leadership) = ready.leadership {
             self.has_leader = leadership.leader.is_some();
             self.last_request = self.now;
@@ -99,7 +100,7 @@ impl LogClock {
     }
 
     /// Writes the current time into a command that this node adds to the log as the leader of `term`.
-    fn stamp(&mut self, term: Term, command: Bytes) -> Bytes {
+    fn stamped(&mut self, term: Term, command: Bytes) -> Bytes {
         if self.origin.0 != term {
             self.origin = (term, self.last_command);
         }
@@ -113,55 +114,44 @@ impl LogClock {
         let wait = self.next_deadline.map_or(refresh, |next_deadline| next_deadline.min(refresh));
         (self.last_command + wait).saturating_sub(self.now)
     }
-}
-
-impl Driver {
-    /// Reads the machine's monotonic clock with `now`, if the node measures the log's time. Call this after a command
-    /// or a message has arrived, and before it is added to the log.
-    pub(crate) fn read_clock(&mut self, now: impl FnOnce() -> Duration) {
-        if let Some(clock) = &mut self.log_clock {
-            clock.advance(now());
-        }
-    }
 
     /// Writes the current time into a client's command, if this node leads.
-    pub(super) fn stamp(&mut self, command: &mut Bytes) {
-        if let Some(clock) = &mut self.log_clock
-            && self.raw.role() == StateRole::Leader
-        {
-            clock.last_request = clock.now;
-            *command = clock.stamp(self.raw.hard_state().term, std::mem::take(command));
+    pub(crate) fn stamp(&mut self, command: &mut Bytes, raw: &RawNode) {
+        if raw.role() == StateRole::Leader {
+            self.last_request = self.now;
+            *command = self.stamped(raw.hard_state().term, std::mem::take(command));
         }
     }
 
-    /// Does the same for the commands that a follower has forwarded in this message.
-    pub(super) fn stamp_forwarded(&mut self, envelope: &mut Envelope) {
+    /// Does the same for the commands that a follower has forwarded in this message. `now` reads the machine's clock.
+    pub(crate) fn stamp_forwarded(
+        &mut self,
+        envelope: &mut Envelope,
+        raw: &RawNode,
+        now: impl FnOnce() -> Duration,
+    ) {
         let Message::Propose { proposals } = &mut envelope.message else { return };
+        self.advance(now());
         for proposal in proposals.iter_mut().filter(|proposal| proposal.kind == EntryKind::Normal) {
-            self.stamp(&mut proposal.data);
+            self.stamp(&mut proposal.data, raw);
         }
     }
 
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
-    pub(super) fn tick_log_time(&mut self) {
-        let Some(clock) = &mut self.log_clock else { return };
+    pub(super) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Until the whole log is applied, `next_deadline` may be out of date.
-        let is_applied = self.applied >= clock.last_index;
-        if self.raw.role() == StateRole::Leader
-            && is_applied
-            && self.pause.is_none()
-            && clock.until_time_command().is_zero()
-            && let Some(command) = (clock.time_command)()
+        if raw.role() == StateRole::Leader
+            && applied >= self.last_index
+            && self.until_time_command().is_zero()
+            && let Some(command) = (self.time_command)()
         {
-            let command = clock.stamp(self.raw.hard_state().term, command);
             // If the proposal is refused, the next tick tries again.
-            let _proposed = self.raw.propose(command);
+            let _proposed = raw.propose(self.stamped(raw.hard_state().term, command));
         }
     }
 
     /// Returns the time after which a leader that quiesces now must wake up, if its state waits for a time.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
-        let clock = self.log_clock.as_ref().filter(|clock| clock.next_deadline.is_some())?;
-        Some(clock.until_time_command())
+        self.next_deadline.map(|_| self.until_time_command())
     }
 }

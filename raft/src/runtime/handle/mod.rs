@@ -1,9 +1,7 @@
 //! The handle with which clients and transports reach a running node.
 
-mod inbox;
-mod rebuild;
+mod membership;
 pub(crate) mod status_changes;
-mod watchdog;
 
 use std::{
     collections::BTreeMap,
@@ -15,47 +13,51 @@ use std::{
 
 use bytes::Bytes;
 
-use super::request::{
-    completion::Completion,
-    consistency::Consistency,
-    outcome::{Outcome, RefusalReason},
-    ticket::Ticket,
+use self::status_changes::StatusChanges;
+use super::{
+    applier::activity::Call,
+    driver::{
+        proposals::Proposal,
+        reads::Read,
+        snapshots::{
+            Export,
+            rebuild::{Pause, RebuildRequest},
+        },
+    },
+    error::StopReason,
+    event::{Control, Event, PeerEvent, Request},
+    leadership::LeadershipChanges,
+    metrics::{NodeMetrics, RequestMetrics, Totals},
+    quiesce::QuiesceSignal,
+    request::{
+        batch::Waiter,
+        consistency::Consistency,
+        outcome::{Outcome, RefusalReason},
+        ticket::{Completion, Ticket},
+    },
+    shared::Shared,
+    status::NodeStatus,
 };
 use crate::{
-    consensus::{ConfChange, LogIndex, Membership, NodeId, Term},
-    env::channel::TrySendError,
+    consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
+    env::Instant,
     metrics::{MetricSource, Metrics, Page},
-    runtime::{
-        clock::SystemClock,
-        driver::{jobs::Questions, membership::goal::MembershipGoal, requests::exports::Export},
-        error::{Part, StopReason},
-        leadership::LeadershipChanges,
-        main_loop::mailbox::{Control, Request, RequestSender, Senders},
-        metrics::Totals,
-        quiesce::QuiesceSignal,
-        status::NodeStatus,
-    },
     state_machine::StateMachine,
+    transport::Inbox,
 };
-use status_changes::StatusChanges;
 
 /// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to the same
 /// node.
 ///
-/// No method blocks. Callbacks run on the node's own threads, so they must be short and must not block either. If the
-/// outcome is known at once, for example because the node has stopped, they run on the caller's thread.
+/// No method blocks, except for those that take a timeout. A request returns a [`Ticket`] for its outcome.
 pub struct Handle<S: StateMachine> {
-    senders: Arc<Senders>,
-    /// Whether threads of clients may run the node's loop.
-    clients_run: bool,
-    /// The node's clock.
-    clock: SystemClock,
+    pub(super) shared: Arc<Shared>,
     state_machine: PhantomData<fn(S)>,
 }
 
 impl<S: StateMachine> Handle<S> {
-    pub(crate) fn new(senders: Senders, clients_run: bool, clock: SystemClock) -> Self {
-        Self { senders: Arc::new(senders), clients_run, clock, state_machine: PhantomData }
+    pub(super) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, state_machine: PhantomData }
     }
 
     /// Proposes a command. A follower forwards it to the leader.
@@ -64,20 +66,7 @@ impl<S: StateMachine> Handle<S> {
     /// [`Options::request_timeout`](crate::runtime::Options::request_timeout). While the leader stays the
     /// same, the commands of one caller are applied in the order in which they were proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
-        let (completion, ticket) = Completion::ticket();
-        self.ask(Request::Propose { command: command.into(), client: completion.into() }, &ticket);
-        ticket
-    }
-
-    /// Like [`propose`](Self::propose), with a callback for the outcome. The node calls it exactly once, even if it
-    /// fails.
-    pub fn propose_with(
-        &self,
-        command: impl Into<Bytes>,
-        callback: impl FnOnce(Outcome<S::Response>) + Send + 'static,
-    ) {
-        let client = Completion::callback(callback).into();
-        self.request(Request::Propose { command: command.into(), client });
+        self.propose_batch(vec![command.into()], None, only)
     }
 
     /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to all of
@@ -90,10 +79,7 @@ impl<S: StateMachine> Handle<S> {
         &self,
         commands: impl IntoIterator<Item = C>,
     ) -> Ticket<Vec<S::Response>> {
-        let commands: Vec<Bytes> = commands.into_iter().map(Into::into).collect();
-        let (completion, ticket) = Completion::many(commands.len());
-        self.ask(Request::ProposeAll { commands, client: completion.into() }, &ticket);
-        ticket
+        self.propose_batch(commands.into_iter().map(Into::into).collect(), None, |all| all)
     }
 
     /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to another leader.
@@ -121,9 +107,7 @@ impl<S: StateMachine> Handle<S> {
     /// between during the same term. If that can happen, include the expected state in the command, and have the state
     /// machine compare it.
     pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::ProposeInTerm { term, command: command.into(), client: completion.into() });
-        ticket
+        self.propose_batch(vec![command.into()], Some(term), only)
     }
 
     /// Queries the state machine. The query is linearizable: the answer includes the effect of every command that any
@@ -135,16 +119,9 @@ impl<S: StateMachine> Handle<S> {
         self.query_at(query, Consistency::Linearizable)
     }
 
-    /// Like [`query`](Self::query), with a callback for the outcome. The node calls it exactly once, even if it fails.
-    pub fn query_with(&self, query: S::Query, callback: impl FnOnce(Outcome<S::Answer>) + Send + 'static) {
-        self.query_for(query, Consistency::Linearizable, Completion::callback(callback));
-    }
-
     /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
-        let (completion, ticket) = Completion::ticket();
-        self.query_for(query, consistency, completion);
-        ticket
+        self.query_batch(vec![query], consistency, only)
     }
 
     /// Makes many queries at once, each as with [`query_at`](Self::query_at). One ticket returns all answers, in the
@@ -154,11 +131,7 @@ impl<S: StateMachine> Handle<S> {
         queries: impl IntoIterator<Item = S::Query>,
         consistency: Consistency,
     ) -> Ticket<Vec<S::Answer>> {
-        let queries: Vec<_> = queries.into_iter().collect();
-        let (completion, ticket) = Completion::many(queries.len());
-        let (questions, client) = (Questions::many(queries), completion.into());
-        self.request(Request::Query { questions, consistency, client });
-        ticket
+        self.query_batch(queries.into_iter().collect(), consistency, |all| all)
     }
 
     /// Copies the whole state, for example for a backup. The copy includes the effect of every command that any client
@@ -167,172 +140,34 @@ impl<S: StateMachine> Handle<S> {
     /// For the node, this is as expensive as beginning a snapshot ([`StateMachine::snapshot`]). It writes nothing to
     /// its disk, and does not change its log. The caller's thread [writes](Export::write) the copy.
     pub fn export(&self) -> Ticket<Export> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::Export { completion });
-        ticket
-    }
-
-    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index after the
-    /// earlier commands.
-    pub(crate) fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::Pause { time, completion });
-        ticket
-    }
-
-    /// Proposes a single change of membership. Only the leader accepts it. The outcome is the membership that is active
-    /// when the change has been applied. For a change that needs two steps, this is the joint configuration. The ticket
-    /// completes when the change is [settled](crate::RawNode::settled).
-    ///
-    /// A new voter counts towards the quorum at once, even if its log is still empty. Then the cluster may have to wait
-    /// until it has caught up. [`add_voter`](Self::add_voter) avoids that.
-    pub fn change_membership(&self, change: ConfChange) -> Ticket<Membership> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::ChangeMembership { change: Box::new(change), completion });
-        ticket
-    }
-
-    /// Makes `node` a learner, which receives the log but has no vote. A voter loses its vote.
-    ///
-    /// Like every operation on the membership, only the leader accepts this, and only one at a time. The outcome is the
-    /// membership that is active when the operation has finished. If nothing has to be changed, it finishes at once. If
-    /// the leader loses its leadership meanwhile, the outcome is
-    /// [unknown](crate::runtime::UnknownReason::LeadershipLost), and it is safe to ask again.
-    ///
-    /// A new node must be running already. Its storage must contain the membership with which the cluster began
-    /// ([`MemStorage::with_voters`](crate::MemStorage::with_voters)), like the storage of the first nodes. The node
-    /// learns of all later changes from the log.
-    pub fn add_learner(&self, node: NodeId) -> Ticket<Membership> {
-        self.operate(MembershipGoal::AddLearner(node))
-    }
-
-    /// Makes `node` a voter. A new node is first added as a learner, and promoted when it has caught up (thesis
-    /// §4.2.1), so that the cluster never has to wait for it. If it does not catch up within
-    /// [`Options::catch_up_rounds`](crate::runtime::Options::catch_up_rounds) and
-    /// [`Options::catch_up_ticks`](crate::runtime::Options::catch_up_ticks), the operation
-    /// [fails](crate::runtime::MembershipError::NotCaughtUp), and the node stays a learner.
-    pub fn add_voter(&self, node: NodeId) -> Ticket<Membership> {
-        self.operate(MembershipGoal::AddVoter(node))
-    }
-
-    /// Removes `node` from the cluster. A leader that removes itself steps down afterwards. The removed node may never
-    /// learn that it was removed. Switch it off when the outcome is `Applied`. From then on, the other nodes do not
-    /// need it.
-    ///
-    /// This also cancels an [`add_voter`](Self::add_voter) that waits for `node` to catch up.
-    pub fn remove(&self, node: NodeId) -> Ticket<Membership> {
-        self.operate(MembershipGoal::Remove(node))
-    }
-
-    /// Replaces `old` with `new` in one change. If `old` is a voter, `new` becomes a voter when it has caught up, as in
-    /// [`add_voter`](Self::add_voter). If `old` is a learner, `new` becomes a learner.
-    pub fn replace(&self, old: NodeId, new: NodeId) -> Ticket<Membership> {
-        self.operate(MembershipGoal::Replace { old, new })
-    }
-
-    /// Replaces the whole membership in one change, when the new voters have caught up as in
-    /// [`add_voter`](Self::add_voter). A node that is in both lists becomes a voter.
-    pub fn set_membership(
-        &self,
-        voters: impl IntoIterator<Item = NodeId>,
-        learners: impl IntoIterator<Item = NodeId>,
-    ) -> Ticket<Membership> {
-        let (voters, learners) = (voters.into_iter().collect(), learners.into_iter().collect());
-        self.operate(MembershipGoal::Set { voters, learners })
-    }
-
-    fn operate(&self, goal: MembershipGoal) -> Ticket<Membership> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::Operate { goal, completion });
-        ticket
+        self.export_at(Consistency::Linearizable)
     }
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
     /// has become the leader. If it has not within an election timeout, the transfer [has
     /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
-        let (completion, ticket) = Completion::ticket();
-        self.request(Request::TransferLeader { to, completion });
-        ticket
-    }
-
-    fn query_for(&self, query: S::Query, consistency: Consistency, completion: Completion<S::Answer>) {
-        let (questions, client) = (Questions::one(query), completion.into());
-        self.request(Request::Query { questions, consistency, client });
-    }
-
-    /// Sends a request. If this thread will probably wait for `ticket` at once, it may run the node's loop itself.
-    fn ask<T>(&self, request: Request, ticket: &Ticket<T>) {
-        if ticket.record_request_start() && self.clients_run {
-            self.send(request, |requests, request| requests.send_and_run(request, || ticket.is_done()));
-        } else {
-            self.request(request);
-        }
-    }
-
-    fn request(&self, request: Request) {
-        self.send(request, RequestSender::send);
-    }
-
-    fn send(
-        &self,
-        request: Request,
-        send: impl FnOnce(&RequestSender, Request) -> Result<(), TrySendError<Request>>,
-    ) {
-        let (mut request, reason) = match send(&self.senders.requests, request) {
-            Ok(()) => return,
-            Err(TrySendError::Full(request)) => (request, RefusalReason::Busy),
-            Err(TrySendError::Disconnected(request)) => (request, RefusalReason::Stopped),
-        };
-        if reason == RefusalReason::Busy {
-            self.senders.shared.requests_refused.fetch_add(1, Ordering::Relaxed);
-        }
-        request.measure_for(&self.senders.shared.metrics);
-        request.refuse(reason, self.senders.shared.leader_to_ask(reason));
+        self.request(|completion| Request::TransferLeader(to, completion))
     }
 
     /// Makes the node start an election now, without waiting for its timer. [`status`](Self::status) shows whether it
     /// has won.
     pub fn campaign(&self) {
-        self.tell(Control::Campaign);
-    }
-
-    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
-    /// call do not depend on later entries.
-    pub(crate) fn reached(&self) -> LogIndex {
-        self.senders.shared.reached()
-    }
-
-    /// Returns whether requests pile up in the node, so that more of them would only make all of them wait longer.
-    pub(crate) fn is_congested(&self) -> bool {
-        self.senders.shared.is_congested.load(Ordering::Relaxed)
+        self.shared.to_loop.control(Control::Campaign);
     }
 
     /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the membership
     /// changes.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
-        let mut status = self.senders.shared.status();
-        status.queued_requests = self.senders.requests.len();
-        status.queued_messages = self.senders.peers.len();
-        status
-    }
-
-    /// Has the status include the addresses of the members. If this is called more than once, the first function is
-    /// used.
-    pub(crate) fn set_addresses(
-        &self,
-        addresses: impl Fn() -> BTreeMap<NodeId, String> + Send + Sync + 'static,
-    ) {
-        self.senders.shared.addresses.get_or_init(|| Box::new(addresses));
+        self.shared.status()
     }
 
     /// Returns an iterator over the status of the node, with a new item whenever something important has changed: see
     /// [`StatusChanges`].
     #[must_use]
     pub fn status_changes(&self) -> StatusChanges {
-        let (node, handle) = (Arc::clone(&self.senders.shared), self.clone());
-        StatusChanges::new(node, move || handle.status())
+        StatusChanges::new(Arc::clone(&self.shared))
     }
 
     /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader. Use it
@@ -343,9 +178,9 @@ impl<S: StateMachine> Handle<S> {
     /// is.
     #[must_use]
     pub fn leadership(&self) -> LeadershipChanges {
-        let changes = LeadershipChanges::new(&self.senders.shared, self.clock);
+        let changes = LeadershipChanges::new(&self.shared);
         // A quiesced leader sends no heartbeats, so it would have no guard.
-        self.tell(Control::Quiesce(QuiesceSignal::WakeUp));
+        self.shared.to_loop.control(Control::Quiesce(QuiesceSignal::WakeUp));
         changes
     }
 
@@ -353,23 +188,87 @@ impl<S: StateMachine> Handle<S> {
     /// metrics to them.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        let shared = &self.senders.shared;
-        Metrics::new(
-            shared.id(),
-            Arc::new(self.clone()),
-            Arc::clone(shared.metric_sources.get_or_init(Arc::default)),
-        )
-    }
-
-    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::runtime::Host) together.
-    pub(crate) fn totals(&self) -> Totals {
-        self.senders.shared.metrics.totals()
+        let added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
+        Metrics::new(self.shared.id, Arc::new(self.clone()), added)
     }
 
     /// Returns the reason why the node has stopped, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
-        self.senders.shared.stop_reason()
+        self.shared.stop_reason()
+    }
+
+    fn propose_batch<R: Send + 'static>(
+        &self,
+        commands: Vec<Bytes>,
+        term: Option<Term>,
+        convert: fn(Vec<S::Response>) -> R,
+    ) -> Ticket<R> {
+        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
+        // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
+        // can do that in parallel.
+        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
+        match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
+            Some(request) if is_known => self.shared.request(request),
+            Some(request) => self.shared.refuse(request, RefusalReason::UnknownCommand),
+            None => {}
+        }
+        ticket
+    }
+
+    fn query_batch<R: Send + 'static>(
+        &self,
+        queries: Vec<S::Query>,
+        consistency: Consistency,
+        convert: fn(Vec<S::Answer>) -> R,
+    ) -> Ticket<R> {
+        let (waiter, ticket) = self.waiter(queries.len(), |metrics| &metrics.queries, convert);
+        if let Some(waiter) = waiter {
+            self.shared.request(Request::Read(Read {
+                queries: Some(Box::new(queries)),
+                consistency,
+                waiter,
+            }));
+        }
+        ticket
+    }
+
+    /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once, and has no waiter.
+    fn waiter<T: Send + 'static, R: Send + 'static>(
+        &self,
+        count: usize,
+        kind: fn(&NodeMetrics) -> &RequestMetrics,
+        convert: fn(Vec<T>) -> R,
+    ) -> (Option<Waiter>, Ticket<R>) {
+        let ((completion, ticket), metrics, begin) =
+            (self.ticket(), Arc::clone(&self.shared.metrics), Instant::now());
+        if count == 0 {
+            completion.complete(Outcome::Applied(convert(Vec::new())));
+            return (None, ticket);
+        }
+        let waiter = Waiter::new(count, move |outcome| {
+            kind(&metrics).record(&outcome, begin.elapsed(), count);
+            completion.fill(outcome.map(convert))
+        });
+        (Some(waiter), ticket)
+    }
+
+    fn request<T>(&self, request: impl FnOnce(Completion<T>) -> Request) -> Ticket<T> {
+        let (completion, ticket) = self.ticket();
+        self.shared.request(request(completion));
+        ticket
+    }
+}
+
+/// Returns the response to a batch of one request.
+fn only<T>(mut responses: Vec<T>) -> T {
+    responses.swap_remove(0)
+}
+
+/// What a server needs from its nodes.
+impl<S: StateMachine> Handle<S> {
+    pub(crate) fn id(&self) -> NodeId {
+        self.shared.id
     }
 
     /// Returns a handle to the same node that names another state machine with the same responses and queries. Code that
@@ -378,49 +277,131 @@ impl<S: StateMachine> Handle<S> {
     where
         T: StateMachine<Response = S::Response, Query = S::Query, Answer = S::Answer>,
     {
-        let Self { senders, clients_run, clock, state_machine: PhantomData } = self;
-        Handle { senders, clients_run, clock, state_machine: PhantomData }
+        Handle::new(self.shared)
     }
 
-    /// Returns the node's id.
-    pub(crate) fn id(&self) -> NodeId {
-        self.senders.shared.id()
+    /// Like [`export`](Self::export). `consistency` says how current the copy must be.
+    pub(crate) fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
+        let (completion, ticket) = self.ticket();
+        let waiter = Waiter::new(1, |outcome| completion.fill(outcome.map(only)));
+        self.shared.request(Request::Read(Read { queries: None, consistency, waiter }));
+        ticket
+    }
+
+    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index after the
+    /// earlier commands.
+    pub(crate) fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
+        self.request(|completion| Request::Pause(time, completion))
+    }
+
+    /// Returns whether the stored snapshot contains the entries up to `last`. If this `is_first`, the node makes such a
+    /// snapshot, and removes these entries from its log.
+    pub(crate) fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
+        self.rebuild_step(|completion| RebuildRequest::Discard { last, is_first, completion })
+    }
+
+    /// Keeps the node from applying entries, until the result is passed to [`rebuild`](Self::rebuild) or dropped.
+    pub(crate) fn pause_for_rebuild(&self) -> Ticket<Pause> {
+        self.rebuild_step(RebuildRequest::Pause)
+    }
+
+    /// Replaces the state durably with `copy`. After an error, the node continues with the state that it had.
+    pub(crate) fn rebuild(&self, pause: Pause, copy: Export) -> Ticket<Result<(), String>> {
+        self.rebuild_step(|completion| RebuildRequest::Replace(pause, Box::new(copy), completion))
+    }
+
+    fn rebuild_step<T>(&self, request: impl FnOnce(Completion<T>) -> RebuildRequest) -> Ticket<T> {
+        let (completion, ticket) = self.ticket();
+        self.shared.to_loop.control(Control::Rebuild(request(completion)));
+        ticket
+    }
+
+    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
+    /// call do not depend on later entries.
+    pub(crate) fn last_applied(&self) -> LogIndex {
+        self.shared.activity.last_applied()
+    }
+
+    /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
+    pub(crate) fn current_call(&self) -> Option<(Call, u64)> {
+        self.shared.activity.current()
+    }
+
+    /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that its applier or a
+    /// main loop makes. If it waited for the node, it would wait for itself.
+    pub(crate) fn would_deadlock(&self) -> bool {
+        self.shared.activity.role().needs_this_thread()
+    }
+
+    fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
+        Completion::ticket_of(self.shared.activity.role())
+    }
+
+    /// Returns whether requests pile up in the node, so that more of them would only make all of them wait longer.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.shared.is_congested.load(Ordering::Relaxed) || self.shared.activity.behind() > self.shared.tick
+    }
+
+    /// Returns whether the node is quiesced, and has neither failed nor stopped.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.shared.is_idle()
+    }
+
+    /// Has the status include the addresses of the members. If this is called more than once, the first function is
+    /// used.
+    pub(crate) fn set_addresses(
+        &self,
+        addresses: impl Fn() -> BTreeMap<NodeId, String> + Send + Sync + 'static,
+    ) {
+        self.shared.addresses.get_or_init(|| Box::new(addresses));
+    }
+
+    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::runtime::Host) together.
+    pub(crate) fn totals(&self) -> Totals {
+        self.shared.metrics.totals()
     }
 
     /// Tells the node to transfer its leadership and then stop, without waiting for it. A server uses this to stop many
     /// nodes at the same time.
     pub(crate) fn begin_stop(&self) {
-        self.tell(Control::TransferAndStop);
+        self.shared.to_loop.control(Control::TransferAndStop);
     }
 
-    pub(crate) fn hung(&self) -> Option<Part> {
-        self.senders.shared.hung()
+    /// Stops the node for this reason.
+    pub(crate) fn fail(&self, reason: StopReason) {
+        self.shared.to_loop.send(Event::Stop(reason));
+    }
+}
+
+/// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none of the reports.
+impl<S: StateMachine> Inbox for Handle<S> {
+    fn deliver(&self, envelope: Envelope) {
+        self.shared.deliver(PeerEvent::Message(envelope));
     }
 
-    /// Marks the node as stopped because it did not stop in time. From now on its clients are refused instead of
-    /// waiting.
-    pub(crate) fn give_up(&self, part: Part) {
-        self.senders.shared.record_hung(part);
-        self.senders.shared.record_stopped(StopReason::Hung(part));
-        self.senders.requests.close();
+    fn report_unreachable(&self, node: NodeId) {
+        self.shared.deliver(PeerEvent::Unreachable(node));
     }
 
-    pub(crate) fn tell(&self, control: Control) {
-        // If this fails, the node has stopped already.
-        let _stopped = self.senders.control.send(control);
+    fn report_down(&self, server: NodeId) {
+        self.shared.deliver(PeerEvent::Down(server));
+    }
+
+    fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
+        self.shared.deliver(PeerEvent::Snapshot(node, status));
     }
 }
 
 impl<S: StateMachine> MetricSource for Handle<S> {
     fn describe(&self, page: &mut Page<'_>) {
         self.status().describe(page);
-        self.senders.shared.metrics.describe(page);
+        self.shared.metrics.describe(page);
     }
 }
 
 impl<S: StateMachine> Clone for Handle<S> {
     fn clone(&self) -> Self {
-        Self { senders: Arc::clone(&self.senders), ..*self }
+        Self::new(Arc::clone(&self.shared))
     }
 }
 

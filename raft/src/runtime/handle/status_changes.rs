@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
-use crate::runtime::{main_loop::mailbox::Shared, status::NodeStatus};
+use crate::runtime::{shared::Shared, status::NodeStatus};
 
 /// An iterator over the status of a node, with a new item whenever something important has changed: the leader, the
 /// role of this node, the membership, which members are silent, whether the storage is full, and whether the node has
@@ -23,13 +23,12 @@ use crate::runtime::{main_loop::mailbox::Shared, status::NodeStatus};
 /// ```
 pub struct StatusChanges {
     node: Arc<Shared>,
-    status: Box<dyn Fn() -> NodeStatus + Send>,
     last: Option<NodeStatus>,
 }
 
 impl StatusChanges {
-    pub(crate) fn new(node: Arc<Shared>, status: impl Fn() -> NodeStatus + Send + 'static) -> Self {
-        Self { node, status: Box::new(status), last: None }
+    pub(crate) fn new(node: Arc<Shared>) -> Self {
+        Self { node, last: None }
     }
 
     /// Returns the status if something important has changed since the last call. Does not block.
@@ -37,7 +36,7 @@ impl StatusChanges {
         if self.has_ended() {
             return None;
         }
-        let status = (self.status)();
+        let status = self.node.status();
         if self.last.as_ref().is_some_and(|last| !status.differs_from(last)) {
             return None;
         }

@@ -6,7 +6,7 @@ use super::{FencingToken, LeadershipGuard};
 use crate::runtime::{
     clock::{Clock as _, SystemClock},
     guard::SharedGuard,
-    main_loop::mailbox::Shared,
+    shared::Shared,
 };
 
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.
@@ -36,7 +36,6 @@ use crate::runtime::{
 /// [`Handle::leadership`]: crate::Handle::leadership
 pub struct LeadershipChanges {
     node: Arc<Shared>,
-    clock: SystemClock,
     /// The guard whose start was reported last, until its end is reported. So starts and ends alternate.
     held: Option<Arc<SharedGuard>>,
 }
@@ -51,14 +50,14 @@ pub enum LeadershipChange {
 }
 
 impl LeadershipChanges {
-    pub(crate) fn new(node: &Arc<Shared>, clock: SystemClock) -> Self {
+    pub(crate) fn new(node: &Arc<Shared>) -> Self {
         node.want_guard();
-        Self { node: Arc::clone(node), clock, held: None }
+        Self { node: Arc::clone(node), held: None }
     }
 
     /// Returns the next change if there is one already. Does not block.
     pub fn try_next(&mut self) -> Option<LeadershipChange> {
-        next_change(&mut self.held, self.node.guard(), self.clock, self.clock.now())
+        next_change(&mut self.held, self.node.guard(), self.node.clock, self.node.clock.now())
     }
 }
 
@@ -74,7 +73,7 @@ impl Iterator for LeadershipChanges {
             match &self.held {
                 // No notification is sent when a guard expires. So wait only until that time.
                 Some(held) => {
-                    let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.clock };
+                    let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.node.clock };
                     ControlFlow::Continue(guard.time_left())
                 }
                 None if node.stop_reason().is_some() => ControlFlow::Break(None),

@@ -55,6 +55,8 @@
 //!
 //! If a program uses leadership guards, the leader does not quiesce, because guards need heartbeats.
 
+pub(crate) mod heartbeat_thread;
+pub(crate) mod node;
 mod peer;
 pub(crate) mod registry;
 #[cfg(test)]

@@ -1,101 +1,129 @@
-//! Commands or queries that were made together and share one ticket.
+//! A batch: one or more commands or queries that a client has made together, and that share one ticket.
 
-use std::{ops::Range, sync::Arc};
+use std::{any::Any, convert::Infallible, ops::Range, sync::Arc};
 
 use super::{
     outcome::{Outcome, Refusal, UnknownReason},
-    ticket::{Slot, Ticket, WakeUp},
+    ticket::{WakeUp, stopped},
 };
-use crate::{
-    env::sync::Mutex,
-    runtime::{clock::SystemClock, request::metrics::RequestMetrics},
-};
+use crate::env::sync::Mutex;
 
-/// Collects the outcomes of requests that were made together, and fills their ticket when the last one has arrived.
-pub(crate) struct BatchCompletion<T> {
-    gathered: Mutex<BatchState<T>>,
-    /// The number of requests.
-    count: usize,
-    slot: Arc<Slot<Vec<T>>>,
+/// A client that waits for the outcomes of a batch, or of a part of it.
+///
+/// The type of the responses is erased, so that one main loop can serve nodes with different state machines. If a waiter
+/// is dropped, its client is told that the node has stopped.
+pub(crate) struct Waiter {
+    batch: Arc<dyn AnyBatch>,
+    /// The positions in the batch that this waiter stands for, and that have no outcome yet.
+    positions: Range<usize>,
+    /// Whether the commands were proposed, so that they may take effect.
+    is_in_doubt: bool,
 }
 
-struct BatchState<T> {
-    /// The responses so far. Each piece has the position of its first request. Usually there is only one piece.
-    pieces: Vec<(usize, Vec<T>)>,
+/// The outcome of a request that gets no response.
+pub(crate) type NoResponse = Outcome<Infallible>;
+
+/// Collects the outcomes of a batch until it has all of them.
+struct Batch<T> {
+    responses: Vec<Option<T>>,
     /// The number of requests without an outcome.
     open: usize,
     /// The first refusal, if any request was refused.
     refusal: Option<Refusal>,
     /// The first reason for an unknown outcome, if there is any.
     unknown: Option<UnknownReason>,
-    /// Where the outcomes of the requests are measured.
-    measured_for: Option<Arc<RequestMetrics>>,
+    finish: Option<Finish<T>>,
 }
 
-impl<T> BatchCompletion<T> {
-    /// Returns a ticket for `count` requests, and the `BatchCompletion` that collects their outcomes.
-    pub(super) fn of(count: usize) -> (Arc<Self>, Ticket<Vec<T>>) {
-        let (ticket, slot) = Ticket::new();
-        if count == 0 {
-            drop(slot.fill(Outcome::Applied(Vec::new())));
+type Finish<T> = Box<dyn FnOnce(Outcome<Vec<T>>) -> WakeUp + Send>;
+
+/// A [`Batch`] with responses of any type.
+trait AnyBatch: Any + Send + Sync {
+    fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
+}
+
+impl Waiter {
+    /// Creates the waiter for `count` requests, at least one. `finish` gets their combined outcome.
+    pub(crate) fn new<T: Send + 'static>(
+        count: usize,
+        finish: impl FnOnce(Outcome<Vec<T>>) -> WakeUp + Send + 'static,
+    ) -> Self {
+        let responses = (0..count).map(|_| None).collect();
+        let batch =
+            Batch { responses, open: count, refusal: None, unknown: None, finish: Some(Box::new(finish)) };
+        Self { batch: Arc::new(Mutex::new(batch)), positions: 0..count, is_in_doubt: false }
+    }
+
+    /// Returns the number of requests for which the client waits.
+    pub(crate) fn count(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Splits off the first `count` requests, or all if there are fewer. `self` then stands for the others.
+    pub(crate) fn split_front(&mut self, count: usize) -> Self {
+        let positions = self.positions.start..self.positions.start + count.min(self.count());
+        self.positions.start = positions.end;
+        Self { batch: Arc::clone(&self.batch), positions, is_in_doubt: self.is_in_doubt }
+    }
+
+    /// Records that the commands may take effect from now on. If the waiter is dropped after this, their outcome is unknown.
+    pub(crate) fn mark_in_doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Takes one of `outcomes` for each request. `T` must be the type with which the waiter was created.
+    pub(crate) fn complete<T: Send + 'static>(
+        mut self,
+        outcomes: impl IntoIterator<Item = Outcome<T>>,
+    ) -> WakeUp {
+        let batch = (&*self.batch as &dyn Any).downcast_ref::<Mutex<Batch<T>>>();
+        debug_assert!(batch.is_some(), "the client waits for responses of another type");
+        let outcomes = outcomes.into_iter().take(self.positions.len());
+        batch.map_or(WakeUp::NOOP, |batch| put(batch, outcomes.zip(&mut self.positions)))
+    }
+
+    /// Tells the client that none of the requests gets a response, and why.
+    #[expect(clippy::needless_pass_by_value, reason = "every caller creates the outcome for this call")]
+    pub(crate) fn fail(mut self, outcome: NoResponse) {
+        self.batch.fail(std::mem::take(&mut self.positions), &outcome);
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if !self.positions.is_empty() {
+            self.batch.fail(self.positions.clone(), &stopped(self.is_in_doubt));
         }
-        let gathered =
-            BatchState { pieces: Vec::new(), open: count, refusal: None, unknown: None, measured_for: None };
-        (Arc::new(Self { gathered: Mutex::new(gathered), count, slot }), ticket)
     }
+}
 
-    pub(super) fn measure_for(&self, requests: &Arc<RequestMetrics>) {
-        self.gathered.lock().measured_for = Some(Arc::clone(requests));
+impl<T: Send + 'static> AnyBatch for Mutex<Batch<T>> {
+    fn fail(&self, positions: Range<usize>, outcome: &NoResponse) {
+        drop(put(self, positions.map(|position| (outcome.clone().map(|never| match never {}), position))));
     }
+}
 
-    /// Adds the outcome of the requests at `positions`. The last one fills the ticket.
-    pub(super) fn put(&self, positions: Range<usize>, outcome: Outcome<Vec<T>>, now: &SystemClock) -> WakeUp {
-        let mut gathered = self.gathered.lock();
-        debug_assert!(positions.end <= self.count, "an outcome belongs to requests of this batch");
-        gathered.open -= positions.len();
+/// Adds outcomes with their positions. The last one finishes the batch.
+fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, usize)>) -> WakeUp {
+    let mut batch = batch.lock();
+    for (outcome, position) in outcomes {
+        batch.open -= 1;
         match outcome {
-            Outcome::Applied(responses) => {
-                debug_assert_eq!(responses.len(), positions.len(), "each request has a response");
-                gathered.pieces.push((positions.start, responses));
-            }
-            Outcome::NotAccepted(refusal) => gathered.refusal = gathered.refusal.or(Some(refusal)),
-            Outcome::Unknown(reason) => gathered.unknown = gathered.unknown.or(Some(reason)),
-        }
-        if gathered.open > 0 {
-            return WakeUp::NOOP;
-        }
-        let (outcome, measured_for) = (gathered.take_outcome(), gathered.measured_for.take());
-        drop(gathered);
-        if let Some(requests) = measured_for {
-            requests.record(&outcome, self.slot.age(now), self.count);
-        }
-        self.slot.fill(outcome)
-    }
-}
-
-impl<T> BatchState<T> {
-    /// Returns the combined outcome of all requests.
-    fn take_outcome(&mut self) -> Outcome<Vec<T>> {
-        let responses = self.take_responses();
-        match (self.unknown, self.refusal) {
-            (Some(reason), _) => Outcome::Unknown(reason),
-            (None, Some(refusal)) if responses.is_empty() => Outcome::NotAccepted(refusal),
-            (None, Some(_)) => Outcome::Unknown(UnknownReason::PartlyApplied { applied: responses.len() }),
-            (None, None) => Outcome::Applied(responses),
+            Outcome::Applied(response) => batch.responses[position] = Some(response),
+            Outcome::NotAccepted(refusal) => batch.refusal = batch.refusal.or(Some(refusal)),
+            Outcome::Unknown(reason) => batch.unknown = batch.unknown.or(Some(reason)),
         }
     }
-
-    /// Returns all responses, in the order of the requests.
-    fn take_responses(&mut self) -> Vec<T> {
-        let mut pieces = std::mem::take(&mut self.pieces);
-        // A follower forwards the commands, and the network may have changed their order.
-        pieces.sort_unstable_by_key(|(position, _)| *position);
-        let pieces = pieces.into_iter().map(|(_, responses)| responses);
-        // A single piece is not copied.
-        let joined = pieces.reduce(|mut all, mut next| {
-            all.append(&mut next);
-            all
-        });
-        joined.unwrap_or_default()
-    }
+    let is_complete = batch.open == 0;
+    let Some(finish) = batch.finish.take_if(|_| is_complete) else { return WakeUp::NOOP };
+    let responses: Vec<T> = batch.responses.drain(..).flatten().collect();
+    let outcome = match (batch.unknown, batch.refusal) {
+        (Some(reason), _) => Outcome::Unknown(reason),
+        (None, Some(refusal)) if responses.is_empty() => Outcome::NotAccepted(refusal),
+        (None, Some(_)) => Outcome::Unknown(UnknownReason::PartlyApplied { applied: responses.len() }),
+        (None, None) => Outcome::Applied(responses),
+    };
+    // Release the lock first, because this may call a callback of the client.
+    drop(batch);
+    finish(outcome)
 }

@@ -1,9 +1,7 @@
 //! What clients use: a handle to the node, and a ticket for each request.
 
 pub(crate) mod batch;
-pub(crate) mod completion;
 pub(crate) mod consistency;
-pub(crate) mod metrics;
 pub(crate) mod outcome;
 #[cfg(test)]
 mod tests;

@@ -29,25 +29,29 @@ pub struct Refusal {
     pub leader: Option<NodeId>,
 }
 
-quorate_consensus::debug_as_display!(Refusal);
+quorate_consensus::debug_as_display!(Refusal, RefusalReason);
 
 /// The reason why a request was not accepted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RefusalReason {
     /// No leader is known. Try again after an election timeout.
+    #[error("no leader is known: try again after an election timeout")]
     NoLeader,
     /// Another node is the leader, and this one does not forward commands to it
     /// ([`Config::forward_proposals`](crate::Config::forward_proposals)). Changes of the membership and transfers of
     /// leadership are never forwarded.
+    #[error("another node is the leader: ask there")]
     NotLeader,
     /// This node is not the leader of the term that was given with the command
     /// ([`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term)).
+    #[error("this node does not lead term {term}: read the state again, and propose a new command")]
     TermNotLed {
         /// The term that was given.
         term: Term,
     },
     /// The command is larger than [`Config::max_entry_bytes`](crate::Config::max_entry_bytes).
+    #[error("the command has {size} bytes, more than the {max} that max_entry_bytes allows")]
     TooLarge {
         /// Its size as a log entry, in bytes.
         size: usize,
@@ -57,37 +61,60 @@ pub enum RefusalReason {
     /// This version of the state machine does not know the command
     /// ([`StateMachine::check`](crate::StateMachine::check)). A [`Client`](crate::Client) returns this only after its
     /// timeout, because the servers may be updated meanwhile.
+    #[error(
+        "the server's program does not know such a command: update the program on all servers, or check that the \
+         client has the same command type"
+    )]
     UnknownCommand,
     /// Too many requests are waiting already. Send fewer.
+    #[error("too many requests are waiting already: send fewer")]
     Busy,
     /// The leader's disk is full, or its process has no file descriptors left. Until that changes, every command is
     /// refused. Queries are still answered.
+    #[error("the leader's disk is full, or its process has no free file descriptor: its log says which")]
     StorageFull,
     /// The leader is transferring its leadership. Try again in a moment.
+    #[error("leadership is being transferred: try again in a moment")]
     TransferringLeadership,
     /// The entry of another leader was committed at the command's index in the log.
+    #[error("another leader's entry has replaced it in the log: try again")]
     Overwritten,
     /// This node forwarded the command, and the leader refused it. The leader may be busy, or run a version that does
     /// not know the command.
+    #[error("the leader refused it: send fewer commands, or update the leader if it runs an older version")]
     RefusedByLeader,
     /// No leader has confirmed in time that the answer is current
     /// ([`Options::request_timeout`](crate::runtime::Options::request_timeout)). Only queries are refused with
     /// this reason.
+    #[error(
+        "no leader confirmed the read in time: check that a majority of the voters is running, and that no \
+         state machine is stuck"
+    )]
     ReadTimeout,
     /// This change of membership is not possible, or not possible at the moment.
+    #[error("{0}")]
     ConfChange(ConfChangeError),
     /// The operation on the membership ended without reaching its goal.
+    #[error("{0}")]
     Membership(MembershipError),
     /// This transfer of leadership is not possible.
+    #[error("{0}")]
     Transfer(TransferError),
     /// The transfer of leadership has failed. The target may still win an election later.
+    #[error("leadership was not transferred: {0}")]
     NotTransferred(TransferOutcome),
     /// The node has stopped. [`Handle::stop_reason`](crate::runtime::Handle::stop_reason) returns the reason.
+    #[error("this node has stopped: ask another")]
     Stopped,
     /// This process runs no node itself, and could not connect to a server. Nothing was sent.
+    #[error("cannot reach any server: check that one is running, and that its address is right")]
     Unreachable,
     /// All servers that the client knows belong to another cluster, which was not restored from the client's. Nothing
     /// was sent to them.
+    #[error(
+        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
+         addresses, or create a new client if the cluster was replaced on purpose"
+    )]
     OtherCluster {
         /// The id of the client's cluster.
         expected: u64,
@@ -95,16 +122,23 @@ pub enum RefusalReason {
         found: u64,
     },
     /// The [group](crate::Group) was removed, together with its state.
+    #[error("the group was removed, with its state: start it again to have a new one")]
     GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
+    #[error(
+        "not all servers support the command yet: update the program on all of them (see `quorate status`, and \
+         the warnings of the leader)"
+    )]
     VersionPending,
     /// The replica no longer applies commands, because its state has [failed](crate::guide::failures).
+    #[error("the state machine has failed at index {index} of the log: see `quorate status`")]
     StateMachineFailed {
         /// The index of the log entry at which it has failed.
         index: u64,
     },
     /// The secret or the certificate of this program has too weak a [role](crate::guide::security#roles) for the request.
+    #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
     Forbidden {
         /// The weakest role that may send the request.
         needs: Role,
@@ -175,14 +209,6 @@ impl<T> Outcome<T> {
             Self::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
             Self::Unknown(reason) => Outcome::Unknown(reason),
         }
-    }
-
-    /// Adds `leader` to a refusal that does not name a leader.
-    pub(crate) fn or_leader(mut self, leader: Option<NodeId>) -> Self {
-        if let Self::NotAccepted(refusal) = &mut self {
-            refusal.leader = refusal.leader.or(leader);
-        }
-        self
     }
 
     pub(crate) const fn refused(reason: RefusalReason, leader: Option<NodeId>) -> Self {
@@ -276,69 +302,6 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl fmt::Display for RefusalReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoLeader => f.write_str("no leader is known: try again after an election timeout"),
-            Self::NotLeader => f.write_str("another node is the leader: ask there"),
-            Self::TermNotLed { term } => {
-                write!(
-                    f,
-                    "this node does not lead term {term}: read the state again, and propose a new command"
-                )
-            }
-            Self::TooLarge { size, max } => {
-                write!(f, "the command has {size} bytes, more than the {max} that max_entry_bytes allows")
-            }
-            Self::UnknownCommand => f.write_str(
-                "the server's program does not know such a command: update the program on all servers, or check that the \
-                 client has the same command type",
-            ),
-            Self::Forbidden { needs } => {
-                write!(f, "this request needs the role `{}`: connect with {}", needs.name(), needs.credential())
-            }
-            Self::Busy => f.write_str("too many requests are waiting already: send fewer"),
-            Self::StorageFull => {
-                f.write_str("the leader's disk is full: free some room there, and try again")
-            }
-            Self::TransferringLeadership => {
-                f.write_str("leadership is being transferred: try again in a moment")
-            }
-            Self::Overwritten => f.write_str("another leader's entry has replaced it in the log: try again"),
-            Self::RefusedByLeader => {
-                f.write_str("the leader refused it: send fewer commands, or update the leader if it runs an older version")
-            }
-            Self::ReadTimeout => f.write_str(
-                "no leader confirmed the read in time: check that a majority of the voters is running, and that no \
-                 state machine is stuck",
-            ),
-            Self::ConfChange(error) => error.fmt(f),
-            Self::Membership(error) => error.fmt(f),
-            Self::Transfer(error) => error.fmt(f),
-            Self::NotTransferred(outcome) => write!(f, "leadership was not transferred: {outcome}"),
-            Self::Stopped => f.write_str("this node has stopped: ask another"),
-            Self::Unreachable => {
-                f.write_str("cannot reach any server: check that one is running, and that its address is right")
-            }
-            Self::OtherCluster { expected, found } => write!(
-                f,
-                "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
-                 addresses, or create a new client if the cluster was replaced on purpose"
-            ),
-            Self::VersionPending => f.write_str(
-                "not all servers support the command yet: update the program on all of them (see `quorate status`, and \
-                 the warnings of the leader)",
-            ),
-            Self::StateMachineFailed { index } => {
-                write!(f, "the state machine has failed at index {index} of the log: see `quorate status`")
-            }
-            Self::GroupRemoved => {
-                f.write_str("the group was removed, with its state: start it again to have a new one")
-            }
-        }
-    }
-}
-
 impl fmt::Display for UnknownReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -374,30 +337,15 @@ impl fmt::Display for UnknownReason {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// Another operation is still running. There can be only one at a time.
-    #[error("another operation on the membership is still running: wait for its outcome")]
-    InProgress,
-    /// While this operation waited for new voters to catch up, it was replaced by another one that includes its goal.
-    #[error("another operation that includes this one has replaced it: wait for that one")]
-    Included,
-    /// The node that should be replaced is not a member of the cluster.
-    #[error("{node} is not a member: there is nothing to replace")]
-    NotMember {
-        /// The node in question.
-        node: NodeId,
-    },
+    /// Another change came between the planning of this one and its proposal.
+    #[error("the membership has changed meanwhile: look at it, and try again")]
+    Outdated,
     /// A new voter was added as a learner, and did not catch up in time. It stays a learner. The same operation can be
     /// started again, and then continues from there.
-    #[error(
-        "{node} did not catch up in {ticks} ticks and {rounds} rounds: check that it is running, then try again"
-    )]
+    #[error("{node} did not catch up in time: check that it is running, then try again")]
     NotCaughtUp {
         /// The node in question.
         node: NodeId,
-        /// The number of rounds that were begun.
-        rounds: u32,
-        /// The duration of all rounds together, in ticks.
-        ticks: u64,
     },
 }
 

@@ -1,26 +1,23 @@
-//! The client's end of a request: a ticket for the outcome of a command or query.
+//! The two ends of a request: the client's [`Ticket`], and the [`Completion`] with which the node fills it.
 
 use std::{
-    cell::Cell,
     fmt,
     future::Future,
+    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use super::{
-    completion::call,
-    outcome::{Outcome, RefusalReason},
-};
+use super::outcome::{Outcome, RefusalReason, UnknownReason};
 use crate::{
     env::{
-        per_thread,
+        Instant,
         sync::Mutex,
         thread::{Thread, current, park_timeout},
     },
-    runtime::clock::{Clock, SystemClock},
+    runtime::ThreadRole,
 };
 
 /// The future outcome of a command or a query.
@@ -33,6 +30,8 @@ use crate::{
 #[must_use = "a command may be refused, and only the ticket tells"]
 pub struct Ticket<T> {
     slot: Arc<Slot<T>>,
+    /// The applier of the node that answers, if that is known.
+    applier: ThreadRole,
 }
 
 /// There is no outcome yet. Contains the ticket, so that the caller can wait for it again.
@@ -45,11 +44,20 @@ pub struct StillPending<T> {
 
 quorate_consensus::debug_as_display!(StillPending<T> where T);
 
+/// Tells a client the outcome of its request.
+///
+/// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its client is
+/// told that the node has stopped.
+pub(crate) struct Completion<T> {
+    /// `None` after the client was told.
+    slot: Option<Arc<Slot<T>>>,
+    /// Whether the request may take effect.
+    is_in_doubt: bool,
+}
+
 /// Holds the outcome until the client takes it.
-pub(crate) struct Slot<T> {
+struct Slot<T> {
     state: Mutex<State<T>>,
-    /// When the client made the request.
-    begin: SystemClock,
 }
 
 /// Dropping this wakes the client that waits for an outcome.
@@ -58,14 +66,6 @@ pub(crate) struct WakeUp(Option<Sleeper>);
 enum Sleeper {
     Thread(Thread),
     Task(Waker),
-}
-
-per_thread! {
-    /// When the last command that this thread has proposed began. This identifies its ticket well enough, and unlike an
-    /// address it is the same in each run of a simulation.
-    static LAST_ASKED: Cell<Option<SystemClock>> = const { Cell::new(None) };
-    /// Whether this thread waited for that command before it proposed another.
-    static WAITS_AT_ONCE: Cell<bool> = const { Cell::new(false) };
 }
 
 type Callback<T> = Box<dyn FnOnce(Outcome<T>) + Send>;
@@ -79,27 +79,22 @@ enum State<T> {
 }
 
 impl<T> Ticket<T> {
-    /// Returns a ticket, and the slot for its outcome.
-    pub(crate) fn new() -> (Self, Arc<Slot<T>>) {
-        let slot = Slot::new(State::Waiting);
-        (Self { slot: Arc::clone(&slot) }, slot)
-    }
-
     /// Returns the ticket of a request that was refused before it reached a node.
     pub(crate) fn refused(reason: RefusalReason) -> Self {
-        Self { slot: Slot::new(State::Done(Outcome::refused(reason, None))) }
+        Self { slot: Slot::new(State::Done(Outcome::refused(reason, None))), applier: ThreadRole::None }
     }
 
     /// Waits for the outcome, at most for `timeout`.
     ///
     /// # Errors
     /// [`StillPending`] after the timeout. The command may still be applied later. Also returned, without waiting, if
-    /// the outcome was [taken](Self::try_take) before.
+    /// the outcome was [taken](Self::try_take) before, or if the node needs this thread to answer: in a method of its state
+    /// machine, or in a [callback](Self::on_done).
     pub fn wait(self, timeout: Duration) -> Result<Outcome<T>, StillPending<T>> {
-        WAITS_AT_ONCE.set(LAST_ASKED.get() == Some(self.slot.begin));
-        let clock = SystemClock::new();
+        let begin = Instant::now();
+        let timeout = if self.applier.needs_this_thread() { Duration::ZERO } else { timeout };
         loop {
-            let time_left = timeout.saturating_sub(clock.now());
+            let time_left = timeout.saturating_sub(begin.elapsed());
             let polled = self.slot.poll(|| Sleeper::Thread(current()));
             match polled {
                 Poll::Ready(Some(outcome)) => return Ok(outcome),
@@ -109,25 +104,13 @@ impl<T> Ticket<T> {
         }
     }
 
-    /// Records that this thread has proposed the command of this ticket. Returns whether the thread will probably wait
-    /// for the outcome at once, because it did so the last time.
-    pub(crate) fn record_request_start(&self) -> bool {
-        LAST_ASKED.set(Some(self.slot.begin));
-        WAITS_AT_ONCE.take()
-    }
-
-    /// Returns whether the outcome has arrived. This stays true after it was taken.
-    pub(crate) fn is_done(&self) -> bool {
-        self.slot.is_settled()
-    }
-
     /// Takes the outcome if it has arrived. It can be taken only once.
     pub fn try_take(&mut self) -> Option<Outcome<T>> {
         self.slot.state.lock().take()
     }
 
     /// Calls `callback` with the outcome. If that has arrived already, this thread calls it now. Otherwise a thread of
-    /// the node calls it later, so it must be short. It is not called if the outcome was [taken](Self::try_take)
+    /// the node calls it later, so it must be short and must not block. It is not called if the outcome was [taken](Self::try_take)
     /// before.
     pub fn on_done(self, callback: impl FnOnce(Outcome<T>) + Send + 'static) {
         let mut state = self.slot.state.lock();
@@ -154,6 +137,60 @@ impl<T> Future for Ticket<T> {
     }
 }
 
+impl<T> Completion<T> {
+    /// Returns a completion, and the ticket that it fills.
+    pub(crate) fn ticket() -> (Self, Ticket<T>) {
+        Self::ticket_of(ThreadRole::None)
+    }
+
+    /// Like [`ticket`](Self::ticket), for a request to the node with this applier.
+    pub(crate) fn ticket_of(applier: ThreadRole) -> (Self, Ticket<T>) {
+        let slot = Slot::new(State::Waiting);
+        (Self { slot: Some(Arc::clone(&slot)), is_in_doubt: false }, Ticket { slot, applier })
+    }
+
+    /// Returns whether nobody has the ticket any more.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.slot.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
+    }
+
+    /// Records that the request may take effect from now on. If the completion is dropped after this, the outcome is
+    /// unknown.
+    pub(crate) fn mark_in_doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Tells the client the outcome.
+    pub(crate) fn complete(self, outcome: Outcome<T>) {
+        drop(self.fill(outcome));
+    }
+
+    /// Like [`complete`](Self::complete), but a thread that waits is woken only when the result is dropped.
+    pub(crate) fn fill(mut self, outcome: Outcome<T>) -> WakeUp {
+        self.slot.take().map_or(WakeUp::NOOP, |slot| slot.fill(outcome))
+    }
+}
+
+impl<T> Drop for Completion<T> {
+    fn drop(&mut self) {
+        drop(self.slot.take().map(|slot| slot.fill(stopped(self.is_in_doubt))));
+    }
+}
+
+/// Returns the outcome of a request whose node has stopped.
+pub(super) const fn stopped<T>(is_in_doubt: bool) -> Outcome<T> {
+    if is_in_doubt {
+        Outcome::Unknown(UnknownReason::Stopped)
+    } else {
+        Outcome::refused(RefusalReason::Stopped, None)
+    }
+}
+
+/// Calls a callback of the user. If it panics, the panic hook has reported that, and the node continues.
+pub(crate) fn call<T>(callback: impl FnOnce(T), argument: T) {
+    let _panic = catch_unwind(AssertUnwindSafe(|| callback(argument)));
+}
+
 impl<T> State<T> {
     fn take(&mut self) -> Option<Outcome<T>> {
         match std::mem::replace(self, Self::Taken) {
@@ -168,17 +205,7 @@ impl<T> State<T> {
 
 impl<T> Slot<T> {
     fn new(state: State<T>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::new(state), begin: SystemClock::new() })
-    }
-
-    /// Returns a slot that passes its outcome to `callback`, for a client without a ticket.
-    pub(crate) fn with_callback(callback: impl FnOnce(Outcome<T>) + Send + 'static) -> Arc<Self> {
-        Self::new(State::Called(Box::new(callback)))
-    }
-
-    /// Returns the time between the client's request and `now`.
-    pub(crate) fn age(&self, now: &SystemClock) -> Duration {
-        now.since(&self.begin)
+        Arc::new(Self { state: Mutex::new(state) })
     }
 
     /// Returns whether there is an outcome, or was one.
@@ -201,7 +228,7 @@ impl<T> Slot<T> {
     }
 
     /// Stores the outcome, or passes it to the callback.
-    pub(crate) fn fill(&self, outcome: Outcome<T>) -> WakeUp {
+    fn fill(&self, outcome: Outcome<T>) -> WakeUp {
         let mut state = self.state.lock();
         match std::mem::replace(&mut *state, State::Taken) {
             State::Called(callback) => {

@@ -1,8 +1,8 @@
 //! The status of a running node.
 
+pub(crate) mod display;
 pub(crate) mod failure;
 pub(crate) mod metrics;
-pub(crate) mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,14 +16,13 @@ use crate::{
     state_machine::SessionUsage,
 };
 
-/// The status of a node at one moment. It prints as a table of the cluster's members, followed by its [conditions](Self::conditions):
+/// The status of a node at one moment. It prints with a line for each member of the cluster, followed by its [conditions](Self::conditions):
 ///
 /// ```text
 /// n1 (leader, term 7): log up to 1210, committed 1204, applied 1204
-///   member  address        role    matched  behind  last heard  state
-///   n1      10.0.0.1:7000  leader     1210       0           -  this node
-///   n2      10.0.0.2:7000  voter      1204       6       0.0 s  replicating
-///   n3      10.0.0.3:7000  voter       310     900      12.5 s  silent
+///   n1: leader, 10.0.0.1:7000, 0 behind, this node
+///   n2: voter, 10.0.0.2:7000, 6 behind, heard 0 ms ago, replicating
+///   n3: voter, 10.0.0.3:7000, 900 behind, heard 12500 ms ago, silent
 ///   ! n3 does not answer: check that it is running, and that it and this node can reach each other
 /// ```
 ///
@@ -88,8 +87,6 @@ pub struct Counters {
     pub entries_written: u64,
     /// The number of syncs of the storage.
     pub syncs: u64,
-    /// Batches of entries applied.
-    pub batches_applied: u64,
     /// How often this node has learned of a leader: a new one, or the same one after a time without a leader.
     pub leader_changes: u64,
     /// Messages from peers that were processed.

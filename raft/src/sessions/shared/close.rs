@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     env::channel::{Receiver, Sender, bounded},
-    runtime::{Outcome, runs_a_loop},
+    runtime::{Outcome, ThreadRole},
     sessions::{Route, SessionCommand, SessionId},
     task::wake_after,
 };
@@ -46,8 +46,8 @@ impl CloseBarrier {
 impl Drop for CloseBarrier {
     fn drop(&mut self) {
         self.token = None;
-        // A closure of the user may own a client, and be dropped by the main loop of a node.
-        if !runs_a_loop() {
+        // A closure of the user may own a client, and be dropped by a thread of its node.
+        if !ThreadRole::is_any() {
             let _disconnected = self.ended.recv_timeout(TIMEOUT);
         }
     }

@@ -64,7 +64,7 @@ struct Spares {
     ready: VecDeque<SpareFile>,
     in_progress: bool,
     /// The shortage because of which the last attempt to make a spare file failed. Reset when one is ready.
-    failure: Option<String>,
+    failure: Option<Arc<OpenError>>,
     /// Whether a caller has learned of this shortage.
     is_failure_reported: bool,
     /// The number in the name of the next spare file.
@@ -139,7 +139,9 @@ impl BackgroundWorker {
         }
         let number = spares.take_number();
         drop(spares);
-        self.runner.prepare(number, size.max(self.runner.segment_bytes))
+        let spare = self.runner.prepare(number, size.max(self.runner.segment_bytes))?;
+        self.runner.spares.lock().failure = None;
+        Ok(spare)
     }
 
     /// Returns a spare file that was not used to the list.
@@ -148,14 +150,14 @@ impl BackgroundWorker {
     }
 
     /// Returns why no spare file could be made, if none is ready.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<Arc<OpenError>> {
         let spares = self.runner.spares.lock();
         spares.failure.clone().filter(|_| spares.ready.is_empty())
     }
 
     /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log, the failed
     /// attempt may be long ago.
-    pub(crate) fn confirm_failure(&self) -> Option<String> {
+    pub(crate) fn confirm_failure(&self) -> Option<Arc<OpenError>> {
         let mut spares = self.runner.spares.lock();
         let has_failed = spares.failure.is_some() && spares.ready.is_empty();
         let was_reported = std::mem::replace(&mut spares.is_failure_reported, has_failed);
@@ -266,11 +268,12 @@ impl TaskRunner {
         let number = self.spares.lock().take_number();
         let prepared = self.prepare(number, self.segment_bytes);
         let mut spares = self.spares.lock();
-        spares.in_progress = false;
+        (spares.in_progress, spares.failure) = (false, None);
         match prepared {
             Ok(spare) => spares.ready.push_back(spare),
             Err(error) => {
                 debug!(self.shared.logger, "cannot prepare the next segment: {error}");
+                spares.failure = error.is_shortage().then(|| Arc::new(error));
             }
         }
         self.changed.notify_all();
@@ -280,10 +283,6 @@ impl TaskRunner {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
         let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
         let error = prepared.as_ref().err();
-        let mut spares = self.spares.lock();
-        spares.failure = error.filter(|error| error.is_shortage()).map(ToString::to_string);
-        spares.is_failure_reported &= spares.failure.is_some();
-        drop(spares);
         match error.filter(|error| !error.is_shortage() && !self.is_closing.load(Ordering::Relaxed)) {
             Some(error) => raise!(
                 self.shared.conditions,

@@ -158,15 +158,6 @@ impl<R: Read> FrameReader<R> {
         self.reader.get_mut()
     }
 
-    /// Returns whether the next frame has arrived completely, so that [`read_next`](Self::read_next) will not wait.
-    pub(super) fn has_next(&self) -> bool {
-        let Some((header, rest)) = self.reader.buffer().split_first_chunk::<HEADER_LENGTH>() else {
-            return false;
-        };
-        let [_, _, _, _, lengths @ .., _] = *header;
-        usize::try_from(u32::from_be_bytes(lengths)).is_ok_and(|length| rest.len() >= length)
-    }
-
     /// Waits for the next frame.
     pub(crate) fn read_next(&mut self) -> Result<Frame, FrameError> {
         let mut header = [0; HEADER_LENGTH];

@@ -166,11 +166,11 @@ use self::{
 pub use self::{
     error::TcpError,
     hello::identity::Identity,
-    metrics::TcpStatistics,
+    metrics::TcpMetrics,
     options::{TcpOptions, TcpOptionsError},
     security::secret::{Secret, SecretError},
     sender::TcpSender,
-    statistics::{ConnectionRefusal, Dropped, PeerStatistics, TransportStatistics},
+    statistics::ConnectionRefusal,
 };
 pub use super::role::Role;
 use super::{
@@ -395,15 +395,21 @@ impl TcpTransport {
         self.running.0.peer(node).is_some_and(|peer| peer.is_connected())
     }
 
+    /// Returns the peers to which messages can be sent now.
+    #[must_use]
+    pub fn connected_peers(&self) -> Vec<NodeId> {
+        self.running.0.peers.read().values().filter(|peer| peer.is_connected()).map(|peer| peer.id).collect()
+    }
+
     /// Brings the conditions of the secret or the certificates up to date, without reading their files.
     pub(crate) fn check_credentials(&self) {
         inbound::credentials::check(&self.running.0);
     }
 
-    /// Returns the statistics of the transport.
+    /// Returns the metrics of the transport.
     #[must_use]
-    pub fn statistics(&self) -> TcpStatistics {
-        TcpStatistics::new(Arc::clone(&self.running.0))
+    pub fn metrics(&self) -> TcpMetrics {
+        TcpMetrics(Arc::clone(&self.running.0))
     }
 
     /// Closes all connections and waits until the threads have ended, even if there are other clones. No more messages

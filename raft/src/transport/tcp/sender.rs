@@ -13,7 +13,6 @@ use crate::{
     consensus::{Envelope, Message, NodeId, SnapshotStatus},
     group::GroupId,
     transport::Transport,
-    util::deferred::{Work, defer},
 };
 
 /// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
@@ -33,9 +32,11 @@ impl TcpSender {
 
 impl Transport for TcpSender {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
-        if messages.is_empty() {
-            return;
-        }
+        self.enqueue(messages);
+        self.flush();
+    }
+
+    fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
         // Messages that were dropped because a queue was full. At the end, each sender gets one report.
         let mut full: Vec<Queued> = Vec::new();
         let mut run = None;
@@ -59,12 +60,11 @@ impl Transport for TcpSender {
             full.extend(peer.enqueue(Queued::message(message, own)));
         }
         drop(peers);
-        // Send only after all messages are queued. So one write contains all messages for a peer, also those of several
-        // groups.
-        if !defer(&self.shared) {
-            self.shared.execute();
-        }
         self.shared.report_lost(full);
+    }
+
+    fn flush(&mut self) {
+        self.shared.peers.read().values().for_each(|peer| peer.send_queued());
     }
 
     fn max_message_bytes(&self) -> usize {
@@ -77,13 +77,6 @@ impl Transport for TcpSender {
 
     fn max_descriptors(&self) -> usize {
         self.shared.options.max_descriptors()
-    }
-}
-
-/// Sends the queued messages.
-impl Work for Shared {
-    fn execute(&self) {
-        self.peers.read().values().for_each(|peer| peer.send_queued());
     }
 }
 

@@ -5,23 +5,21 @@ use std::{
     time::Duration,
 };
 
-use crate::consensus::NodeId;
-
 /// Defines an enum of reasons, with a number for counting and a label for metrics.
 macro_rules! reasons {
-    ($(#[$about:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal $label:literal,)+ }) => {
+    ($(#[$about:meta])* $vis:vis $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal $label:literal,)+ }) => {
         $(#[$about])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[non_exhaustive]
-        pub enum $name { $($(#[$doc])* $variant,)+ }
+        $vis enum $name { $($(#[$doc])* $variant,)+ }
 
         impl $name {
             /// All reasons.
-            pub const ALL: &[Self] = &[$(Self::$variant,)+];
+            $vis const ALL: &[Self] = &[$(Self::$variant,)+];
 
             /// Returns the name of the reason in lower case, for metrics and logs.
             #[must_use]
-            pub const fn name(self) -> &'static str {
+            $vis const fn name(self) -> &'static str {
                 match self { $(Self::$variant => $label,)+ }
             }
 
@@ -35,7 +33,7 @@ macro_rules! reasons {
 
 reasons! {
     /// Why a connection was refused or failed. The numbers are those in the answer to a hello.
-    ConnectionRefusal {
+    pub ConnectionRefusal {
         /// Nothing answers at the address.
         Unanswered = 0 "unanswered",
         /// The reason is not known to this release.
@@ -79,7 +77,7 @@ reasons! {
 
 reasons! {
     /// Why a message to a peer was dropped.
-    Dropped {
+    pub(super) Dropped {
         /// The queue was full, so the oldest messages were dropped.
         QueueFull = 0 "queue_full",
         /// There was no connection, or it broke before the message was sent.
@@ -166,35 +164,52 @@ impl CountsByReason {
     }
 }
 
-/// The counters of one peer.
-#[derive(Default)]
-pub(super) struct PeerCounters {
-    pub(super) is_connected: AtomicBool,
-    pub(super) connections: AtomicU64,
-    pub(super) failed_attempts: AtomicU64,
-    pub(super) messages_sent: AtomicU64,
-    pub(super) bytes_sent: AtomicU64,
-    pub(super) messages_received: AtomicU64,
-    pub(super) bytes_received: AtomicU64,
-    pub(super) snapshots_sent: AtomicU64,
-    pub(super) snapshots_failed: AtomicU64,
-    pub(super) snapshots_received: AtomicU64,
-    /// The round-trip time in microseconds, or 0 if it is not known.
-    pub(super) round_trip: AtomicU64,
-    pub(super) dropped: CountsByReason,
-    pub(super) refused: CountsByReason,
+/// Defines a struct of counters, each with the name and the help text of its metric. `ALL` lists them for the page of metrics.
+macro_rules! counters {
+    ($(#[$about:meta])* $name:ident { $($field:ident: $metric:literal $help:literal,)+ } and { $($other:tt)* }) => {
+        $(#[$about])*
+        #[derive(Default)]
+        pub(super) struct $name { $(pub(super) $field: AtomicU64,)+ $($other)* }
+
+        impl $name {
+            pub(super) const ALL: &[(&str, &str, fn(&Self) -> u64)] = &[$(($metric, $help, |own| read(&own.$field)),)+];
+        }
+    };
 }
 
-/// The counters of the whole transport.
-#[derive(Default)]
-pub(super) struct Counters {
-    pub(super) accepted: AtomicU64,
-    pub(super) unauthenticated_closed: AtomicU64,
-    pub(super) connections_refused: AtomicU64,
-    pub(super) refused: CountsByReason,
-    pub(super) unattached: AtomicU64,
-    pub(super) unaddressed: AtomicU64,
-    pub(super) malformed: AtomicU64,
+counters! {
+    /// The counters of one peer, since it was set.
+    PeerCounters {
+        connections: "quorate_tcp_connections" "Successful attempts to connect to the peer",
+        failed_attempts: "quorate_tcp_failed_attempts" "Failed attempts to connect to the peer",
+        messages_sent: "quorate_tcp_messages_sent" "Messages sent to the peer, without snapshots",
+        bytes_sent: "quorate_tcp_sent_bytes" "Bytes sent to the peer",
+        messages_received: "quorate_tcp_messages_received" "Messages received from the peer, without snapshots",
+        bytes_received: "quorate_tcp_received_bytes" "Bytes received from the peer",
+        snapshots_sent: "quorate_tcp_snapshots_sent" "Snapshots that the peer has acknowledged",
+        snapshots_failed: "quorate_tcp_snapshots_failed" "How often sending a snapshot to the peer was interrupted",
+        snapshots_received: "quorate_tcp_snapshots_received" "Snapshots received from the peer",
+    } and {
+        pub(super) is_connected: AtomicBool,
+        /// The round-trip time in microseconds, or 0 if it is not known.
+        pub(super) round_trip: AtomicU64,
+        pub(super) dropped: CountsByReason,
+        pub(super) refused: CountsByReason,
+    }
+}
+
+counters! {
+    /// The counters of the whole transport.
+    Counters {
+        accepted: "quorate_tcp_accepted" "Accepted connections",
+        unauthenticated_closed: "quorate_tcp_unauthenticated_closed" "Connections that were closed because too many callers had not introduced themselves",
+        connections_refused: "quorate_tcp_incoming_closed" "Connections that were closed because there were too many from peers",
+        unattached: "quorate_tcp_messages_unattached" "Messages that were dropped because no inbox was attached",
+        unaddressed: "quorate_tcp_messages_unaddressed" "Messages that were dropped because their node has no known address",
+        malformed: "quorate_tcp_malformed" "Connections that were closed because of invalid data",
+    } and {
+        pub(super) refused: CountsByReason,
+    }
 }
 
 pub(super) fn add(counter: &AtomicU64, more: usize) {
@@ -203,117 +218,4 @@ pub(super) fn add(counter: &AtomicU64, more: usize) {
 
 pub(super) fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
-}
-
-/// The current statistics of one peer. Counting starts when the peer is set.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct PeerStatistics {
-    /// The peer's node id.
-    pub node: NodeId,
-    /// Whether messages can be sent to the peer now.
-    pub is_connected: bool,
-    /// The number of successful connections. All but the first are reconnections.
-    pub connections: u64,
-    /// The number of failed attempts to connect.
-    pub failed_attempts: u64,
-    /// The number of messages that were sent to the peer, without snapshots.
-    pub messages_sent: u64,
-    /// The number of bytes that were sent to the peer, including snapshots but not hellos.
-    pub bytes_sent: u64,
-    /// The number of messages that were received from the peer, without snapshots.
-    pub messages_received: u64,
-    /// The size of these messages and of snapshots, in bytes.
-    pub bytes_received: u64,
-    /// The number of snapshots that the peer has acknowledged.
-    pub snapshots_sent: u64,
-    /// How often sending a snapshot to the peer was interrupted. The transfer continues when the peer can be reached
-    /// again.
-    pub snapshots_failed: u64,
-    /// The number of snapshots that were received from the peer.
-    pub snapshots_received: u64,
-    /// The number of messages in the queue.
-    pub queue_messages: usize,
-    /// The size of these messages in memory, in bytes.
-    pub queue_bytes: usize,
-    /// The latest round-trip time to the peer, if it is known.
-    pub round_trip: Option<Duration>,
-    dropped: [u64; Dropped::ALL.len()],
-    pub(super) refused: [u64; ConnectionRefusal::ALL.len()],
-}
-
-/// The current statistics of the whole transport. Counting starts with the transport.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct TransportStatistics {
-    /// The number of accepted connections.
-    pub accepted: u64,
-    /// The number of open connections from peers.
-    pub connections: usize,
-    /// The number of open connections whose caller has not introduced itself.
-    pub unauthenticated: usize,
-    /// The number of connections that were closed because too many callers had not introduced themselves.
-    pub unauthenticated_closed: u64,
-    /// The number of connections that were closed because there were too many from peers.
-    pub connections_refused: u64,
-    /// The number of messages that were dropped because no inbox was attached.
-    pub unattached: u64,
-    /// The number of messages that were dropped because the address of their receiver was not known.
-    pub unaddressed: u64,
-    /// The number of connections that were closed because of invalid data, or because a message had a wrong sender.
-    pub malformed: u64,
-    /// The number of panics in the transport's threads.
-    pub panics: u64,
-    pub(super) refused: [u64; ConnectionRefusal::ALL.len()],
-}
-
-impl PeerStatistics {
-    /// Returns how many messages to the peer were dropped for this reason.
-    #[must_use]
-    pub const fn dropped(&self, reason: Dropped) -> u64 {
-        self.dropped[reason as usize]
-    }
-
-    /// Returns how many attempts to connect to the peer failed for this reason.
-    #[must_use]
-    pub const fn refused(&self, reason: ConnectionRefusal) -> u64 {
-        self.refused[reason as usize]
-    }
-}
-
-impl TransportStatistics {
-    /// Returns how many callers were refused for this reason.
-    #[must_use]
-    pub const fn refused(&self, reason: ConnectionRefusal) -> u64 {
-        self.refused[reason as usize]
-    }
-}
-
-impl PeerCounters {
-    /// Returns the current values of the counters, together with the size of the queue.
-    pub(super) fn statistics(
-        &self,
-        node: NodeId,
-        (queue_messages, queue_bytes): (usize, usize),
-    ) -> PeerStatistics {
-        let micros = read(&self.round_trip);
-        PeerStatistics {
-            node,
-            is_connected: self.is_connected.load(Ordering::Relaxed),
-            connections: read(&self.connections),
-            failed_attempts: read(&self.failed_attempts),
-            messages_sent: read(&self.messages_sent),
-            bytes_sent: read(&self.bytes_sent),
-            messages_received: read(&self.messages_received),
-            bytes_received: read(&self.bytes_received),
-            snapshots_sent: read(&self.snapshots_sent),
-            snapshots_failed: read(&self.snapshots_failed),
-            snapshots_received: read(&self.snapshots_received),
-            queue_messages,
-            queue_bytes,
-            round_trip: (micros > 0).then(|| Duration::from_micros(micros)),
-            dropped: std::array::from_fn(|at| self.dropped.count(Dropped::ALL[at].code())),
-            refused: std::array::from_fn(|at| self.refused.count(ConnectionRefusal::ALL[at].code())),
-        }
-    }
 }

@@ -11,10 +11,7 @@ use super::*;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, NodeId, Term},
     group::GroupId,
-    runtime::driver::{
-        applier::Applier,
-        jobs::{ApplyJob, CommittedEntries},
-    },
+    runtime::applier::{Applier, ApplyJob},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionResponse, Sessions},
     state_machine::{StateMachine as _, Timestamp},
     storage::LocalFileSystem,
@@ -131,13 +128,12 @@ fn run<const BATCHES: bool>(
     on_commit: impl Fn(&Committed, u32) + Send + Sync + 'static,
 ) -> Result<Applier<Machine<BATCHES>>, String> {
     let (machine, applied) = recovered(directory, commit, Arc::new(on_commit));
-    let mut applier = Applier::new(machine);
+    let mut applier = Applier::new(machine, EntryId::ZERO);
     for batch in log[applied..].chunks(3) {
-        let batch =
-            CommittedEntries { runs: vec![batch.to_vec().try_into().unwrap()], ..CommittedEntries::EMPTY };
-        applier.run([ApplyJob::Apply(batch)]).map_err(|reason| reason.to_string())?;
+        let job = ApplyJob::Apply { entries: vec![batch.to_vec().try_into().unwrap()], waiters: Vec::new() };
+        applier.run_all([job]).map_err(|reason| reason.to_string())?;
     }
-    applier.run([ApplyJob::Sync]).unwrap();
+    applier.run_all([ApplyJob::Sync]).unwrap();
     Ok(applier)
 }
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::{DatabaseError, OnDisk, OnDiskStateMachine};
+use crate::runtime::wait_for_descriptor;
 use crate::{
     consensus::SnapshotWriter,
     storage::{FileSystem, OpenMode},
@@ -139,7 +140,7 @@ fn restore_file(files: &dyn FileSystem, directory: &Path, input: &mut dyn Read) 
     let length = read_number(input)?;
     input.take(length.min(NAME_BYTES + 1)).read_to_string(&mut name)?;
     check_name(&name)?;
-    let file = files.open(&directory.join(name), OpenMode::CreateNew)?;
+    let file = wait_for_descriptor(|| files.open(&directory.join(&name), OpenMode::CreateNew))?;
     for_each_piece(read_number(input)?, |piece, offset| {
         input.read_exact(piece)?;
         if offset > 0 && offset.is_multiple_of(SYNC_BYTES) {

@@ -134,10 +134,11 @@ fn a_leader_tells_how_far_each_follower_is_behind() {
 fn buckets_of_a_histogram_add_up_to_its_count() {
     let network = MemNetwork::new();
     let node = start(&network, NodeId(1), &[NodeId(1)]);
-    let page = page_with(&node.handle(), |page| page.value("quorate_turn_seconds_count", "") > Some(5.0));
-    let buckets = page.all("quorate_turn_seconds_bucket");
+    let page =
+        page_with(&node.handle(), |page| page.value("quorate_loop_iteration_seconds_count", "") > Some(5.0));
+    let buckets = page.all("quorate_loop_iteration_seconds_bucket");
     assert!(buckets.is_sorted(), "they are cumulative: {buckets:?}");
-    assert_eq!(buckets.last().copied(), page.value("quorate_turn_seconds_count", ""));
+    assert_eq!(buckets.last().copied(), page.value("quorate_loop_iteration_seconds_count", ""));
 }
 
 #[test]
@@ -192,7 +193,7 @@ fn start_over_tcp(id: NodeId, voters: &[NodeId], transport: &TcpTransport) -> No
     let (config, options) = (Config::new(id, id.0), Options::default());
     let node = Node::start(config, options, Nothing, storage, transport.sender(), logger).unwrap();
     transport.attach(node.handle());
-    node.handle().metrics().add(transport.statistics());
+    node.handle().metrics().add(transport.metrics());
     node
 }
 

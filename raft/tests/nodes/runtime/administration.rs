@@ -1,15 +1,17 @@
 //! Changing who belongs to the cluster and who leads it, while it works.
 
+use std::time::Duration;
+
 use quorate::{
-    ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Outcome, StateRole, Ticket,
+    ChangeError, ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Options, Outcome, StateRole,
     runtime::{MembershipError, RefusalReason, StopReason},
 };
 
-use crate::runtime::cluster::{Cluster, Journal, eventually, options, outcome};
+use crate::runtime::cluster::{Cluster, Journal, PATIENCE, eventually, options, outcome};
 
 /// The membership, when the operation is done; refusals for the moment are tried again.
-fn done(what: &str, mut operation: impl FnMut() -> Ticket<Membership>) -> String {
-    eventually(what, || match outcome(operation()) {
+fn done(what: &str, mut operation: impl FnMut() -> Outcome<Membership>) -> String {
+    eventually(what, || match operation() {
         Outcome::Applied(membership) => Some(membership.to_string()),
         Outcome::NotAccepted(_) | Outcome::Unknown(_) => None,
     })
@@ -28,11 +30,11 @@ fn a_fourth_voter_comes_and_the_leader_goes() {
     let mut cluster = Cluster::start(3, options());
     cluster.apply(cluster.leader(), "before");
     cluster.join(NodeId(4));
-    let membership = done("a voter is added", || who_leads(&cluster, 4).add_voter(NodeId(4)));
+    let membership = done("a voter is added", || who_leads(&cluster, 4).add_voter(NodeId(4), PATIENCE));
     assert_eq!(membership, "voters=[n1 n2 n3 n4]");
     cluster.apply(cluster.leader(), "between");
     let gone = cluster.leader();
-    let membership = done("the leader is removed", || who_leads(&cluster, 4).remove(gone));
+    let membership = done("the leader is removed", || who_leads(&cluster, 4).remove(gone, PATIENCE));
     let rest: Vec<_> = (1..=4).map(NodeId).filter(|id| *id != gone).map(|id| id.to_string()).collect();
     assert_eq!(membership, format!("voters=[{}]", rest.join(" ")));
     cluster.take(gone).stop().unwrap();
@@ -43,30 +45,73 @@ fn a_fourth_voter_comes_and_the_leader_goes() {
     assert_eq!(cluster.agree_with(leader), ["before", "between", "after"]);
 }
 
+/// In another library, a new voter counted towards the quorum at once, even if it was not running. Then nothing could
+/// be committed any more.
 #[test]
-fn a_voter_that_does_not_run_is_given_up() {
-    let mut impatient = options();
-    impatient.catch_up_ticks = 5;
-    let cluster = Cluster::start(3, impatient);
-    let error = eventually("it is given up", || {
-        match outcome(cluster.handle(cluster.leader()).add_voter(NodeId(4))) {
-            Outcome::NotAccepted(refusal) => Some(refusal.reason),
-            Outcome::Applied(membership) => panic!("{membership}"),
-            Outcome::Unknown(_) => None,
-        }
+fn e16_voter_that_does_not_run_stops_nobody() {
+    let mut cluster = Cluster::start(1, options());
+    let handle = cluster.handle(cluster.leader());
+    let not_caught_up = RefusalReason::Membership(MembershipError::NotCaughtUp { node: NodeId(2) });
+    eventually("it is given up", || match handle.add_voter(NodeId(2), Duration::from_millis(100)) {
+        Outcome::NotAccepted(refusal) => (refusal.reason == not_caught_up).then_some(()),
+        Outcome::Applied(membership) => panic!("{membership}"),
+        Outcome::Unknown(_) => None,
     });
-    assert!(
-        matches!(error, RefusalReason::Membership(MembershipError::NotCaughtUp { node: NodeId(4), .. })),
-        "{error}"
+    assert_eq!(handle.status().core.membership.to_string(), "voters=[n1] learners=[n2]");
+    assert_eq!(cluster.apply(NodeId(1), "x"), 1);
+    cluster.join(NodeId(2));
+    assert_eq!(done("it has come", || handle.add_voter(NodeId(2), PATIENCE)), "voters=[n1 n2]");
+}
+
+/// In another library, a change of membership waited for a follower that hung, and blocked the whole node.
+#[test]
+fn e17_follower_that_hangs_holds_no_change_up() {
+    let mut cluster = Cluster::start(3, options());
+    let hung = cluster.follower();
+    cluster.network.isolate(hung);
+    cluster.join(NodeId(4));
+    let voters: Vec<_> = (1..=4).map(NodeId).filter(|id| *id != hung).collect();
+    let membership = done("it is replaced", || who_leads(&cluster, 4).set_membership(&voters, &[], PATIENCE));
+    assert_eq!(membership, Membership::of_voters(voters).to_string());
+}
+
+/// In another library, a new voter that had caught up with a snapshot alone stayed a learner until the next write.
+#[test]
+fn j24_new_voter_catches_up_by_snapshot_alone() {
+    let mut cluster = Cluster::start(
+        1,
+        Options { compact_after_bytes: 1, keep_entries: 0, catch_up_log_bytes: 0, ..options() },
     );
+    let handle = cluster.handle(cluster.leader());
+    done("a learner is added", || handle.add_learner(NodeId(2), PATIENCE));
+    eventually("a snapshot is made", || (handle.status().counters.snapshots_made > 0).then_some(()));
+    cluster.join(NodeId(2));
+    assert_eq!(done("it is promoted", || handle.add_voter(NodeId(2), PATIENCE)), "voters=[n1 n2]");
+    eventually("it got a snapshot", || {
+        (cluster.handle(NodeId(2)).status().counters.snapshots_restored > 0).then_some(())
+    });
+}
+
+#[test]
+fn membership_that_is_active_is_done_and_one_without_voters_is_refused() {
+    let cluster = Cluster::start(1, options());
+    let handle = cluster.handle(cluster.leader());
+    assert_eq!(done("it is a voter", || handle.add_voter(NodeId(1), PATIENCE)), "voters=[n1]");
+    assert_eq!(done("it is no member", || handle.remove(NodeId(9), PATIENCE)), "voters=[n1]");
+    let Outcome::NotAccepted(refusal) = handle.set_membership(&[], &[], PATIENCE) else {
+        panic!("there is no voter")
+    };
+    assert_eq!(refusal.reason, RefusalReason::ConfChange(ChangeError::NoVoters.into()));
 }
 
 #[test]
 fn a_follower_names_the_leader_that_may_change_the_membership() {
     let cluster = Cluster::start(3, options());
     let handle = cluster.handle(cluster.follower());
-    for ticket in [handle.change_membership(ConfChange::leave_joint()), handle.remove(NodeId(1))] {
-        let Outcome::NotAccepted(refusal) = outcome(ticket) else { panic!("a follower changed it") };
+    for refused in
+        [outcome(handle.change_membership(ConfChange::leave_joint())), handle.remove(NodeId(1), PATIENCE)]
+    {
+        let Outcome::NotAccepted(refusal) = refused else { panic!("a follower changed it") };
         assert_eq!(refusal.reason == RefusalReason::NotLeader, refusal.leader.is_some(), "{refusal}");
     }
 }
@@ -94,7 +139,7 @@ fn a_transfer_under_load_loses_nothing_that_was_acknowledged() {
 fn a_leader_that_is_stopped_has_handed_over() {
     let mut slow = options();
     // An election timeout is long: who leads soon was not elected by one.
-    slow.tick = std::time::Duration::from_secs(2);
+    slow.tick = Duration::from_secs(2);
     slow.stop_transfer_ticks = 100;
     let mut cluster = Cluster::start(3, slow);
     cluster.handle(NodeId(1)).campaign();

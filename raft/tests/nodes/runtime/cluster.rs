@@ -11,14 +11,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{
     Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError,
-    SnapshotWriter, StateMachine, StateRole, runtime::ApplyOn,
+    SnapshotWriter, StateMachine, StateRole,
 };
 use slog::{Discard, Logger, o};
 
 pub(crate) use crate::wait::{PATIENCE, eventually, outcome};
-
-/// The threads on which a state machine can be called.
-pub(crate) const WAYS_TO_APPLY: [ApplyOn; 3] = [ApplyOn::Worker, ApplyOn::AnyThread, ApplyOn::OwnThread];
 
 /// Records every command in order. The command `panic` makes it panic.
 #[derive(Clone, Default)]
@@ -94,8 +91,7 @@ impl Cluster {
     /// different kinds of threads for their state machines.
     pub(crate) fn start_node(&mut self, id: NodeId) {
         self.starts += 1;
-        let mut options = self.options.clone();
-        options.apply_on = WAYS_TO_APPLY[usize::try_from(id.0 % 3).unwrap()];
+        let options = self.options.clone();
         let mut config = Config::new(id, self.starts);
         config.max_log_bytes_in_memory = 0;
         // This network reports whether a snapshot has arrived, so the leader needs no timeout for it.

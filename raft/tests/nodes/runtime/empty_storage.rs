@@ -2,7 +2,7 @@
 
 use quorate::{Config, MemStorage, Node, NodeId, Outcome, logging, runtime::StartError};
 
-use crate::runtime::cluster::{Cluster, Journal, eventually, options, outcome};
+use crate::runtime::cluster::{Cluster, Journal, eventually, options};
 
 #[test]
 fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
@@ -12,7 +12,7 @@ fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
         cluster.join(id);
         eventually("a voter is added", || {
             let leader = cluster.handle(cluster.handle(NodeId(1)).status().core.leader?);
-            matches!(outcome(leader.add_voter(id)), Outcome::Applied(_)).then_some(())
+            matches!(leader.add_voter(id, crate::wait::PATIENCE), Outcome::Applied(_)).then_some(())
         });
     }
     cluster.agree_with(NodeId(1));

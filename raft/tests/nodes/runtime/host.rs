@@ -5,8 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quorate::{
     Config, DiskLog, DiskOptions, GroupId, MemNetwork, Membership, Node, NodeId, Options, Outcome, Ready,
-    Snapshot, SnapshotSaver, StorageError, StorageWriter, logging,
-    runtime::{Host, Workers},
+    Snapshot, SnapshotSaver, StorageError, StorageWriter, logging, runtime::Host,
 };
 
 use crate::runtime::cluster::{Journal, options, outcome};
@@ -68,7 +67,7 @@ fn start(host: &Host, log: &DiskLog, threads: &Arc<Mutex<Vec<String>>>) -> Vec<N
 #[test]
 fn one_thread_writes_the_log_of_all_groups_and_each_finds_its_own_again() {
     let (directory, threads) = (tempfile::tempdir().unwrap(), Arc::default());
-    let host = Host::new(&Workers::new(2).unwrap());
+    let host = Host::new(2).unwrap();
     for life in 1..=2 {
         let log = DiskLog::open(directory.path(), DiskOptions::default(), logging::discard()).unwrap();
         let nodes = start(&host, &log, &threads);
@@ -88,7 +87,7 @@ fn one_thread_writes_the_log_of_all_groups_and_each_finds_its_own_again() {
 #[test]
 fn a_group_whose_long_log_keeps_old_files_makes_a_snapshot() {
     let directory = tempfile::tempdir().unwrap();
-    let host = Host::new(&Workers::new(2).unwrap());
+    let host = Host::new(2).unwrap();
     let small = DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() };
     let log = DiskLog::open(directory.path(), small, logging::discard()).unwrap();
     let nodes = start(&host, &log, &Arc::default());

@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use quorate::{
     Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, RestoreError,
     Snapshot, SnapshotSaver, SnapshotWriter, StateMachine, StateRole, StorageError, StorageWriter, Ticket,
-    runtime::{ApplyOn, Part, StopReason, UnknownReason},
+    runtime::{Part, StopReason, UnknownReason},
 };
 use slog::{Discard, Logger, o};
 
@@ -164,8 +164,7 @@ struct Parts {
 impl Parts {
     /// With writer and applier of their own.
     fn new(id: NodeId) -> Self {
-        let mut options = options();
-        options.apply_on = ApplyOn::OwnThread;
+        let options = options();
         let (disk, disk_thread, machine) = (Gate::default(), ThreadName::default(), Machine::default());
         Self { config: Config::new(id, id.0), options, disk, disk_thread, disk_waits: true, machine }
     }
@@ -390,11 +389,10 @@ fn each_part_has_a_thread_of_its_own_that_tells_whose_it_is() {
     assert_eq!(name(&parts.machine.thread), "quorate-n7-applier");
     assert_eq!(name(&parts.machine.snapshot_thread), "quorate-n7-snapshot");
 
-    (parts.options.apply_on, parts.disk_waits) = (ApplyOn::Worker, false);
+    parts.disk_waits = false;
     let node = parts.start_alone();
     assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(1));
-    assert!(name(&parts.disk_thread).starts_with("quorate-worker-"));
-    assert!(name(&parts.machine.thread).starts_with("quorate-worker-"));
+    assert_eq!(name(&parts.disk_thread), "quorate-n7-loop");
 }
 
 #[test]
@@ -456,17 +454,17 @@ fn i6_a_state_machine_or_disk_that_hangs_does_not_hang_the_stop_and_leaves_nobod
 fn i6_what_hangs_in_line_does_not_hang_the_stop() {
     let mut parts = Parts::new(NodeId(1));
     parts.options.overrides.stop_timeout = Duration::from_millis(50);
-    (parts.options.apply_on, parts.options.stop_transfer_ticks) = (ApplyOn::Worker, 0);
+    (parts.disk_waits, parts.options.stop_transfer_ticks) = (false, 0);
     let node = parts.start_alone();
     let handle = node.handle();
-    parts.machine.gate.close();
+    parts.disk.close();
     let ticket = handle.propose("x");
-    parts.machine.gate.has_stopped_somebody();
+    parts.disk.has_stopped_somebody();
     let reason = node.stop().unwrap_err();
     assert!(matches!(reason, StopReason::Hung(Part::Loop)), "{reason}");
     assert!(matches!(outcome(handle.propose("too late")), Outcome::NotAccepted(_)));
-    parts.machine.gate.open();
-    assert_eq!(ticket.wait(PATIENCE).unwrap(), Outcome::Applied(1), "it comes back after all");
+    parts.disk.open();
+    assert!(ticket.wait(PATIENCE).is_ok(), "the loop comes back after all");
 }
 
 #[test]

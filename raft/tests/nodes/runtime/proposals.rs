@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{
-    Consistency, Envelope, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
+    Consistency, Envelope, Inbox as _, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
     runtime::{RefusalReason, UnknownReason},
 };
 
@@ -100,7 +100,7 @@ fn i7_a_flood_of_commands_does_not_cost_the_leader_its_office() {
                 // Two election timeouts of the shortest kind.
                 while handle.status().counters.ticks < ticks + 20 {
                     for _ in 0..100 {
-                        handle.propose_with("x", drop);
+                        handle.propose("x").on_done(drop);
                     }
                 }
             });
@@ -126,7 +126,8 @@ fn a_full_queue_is_told_at_once() {
     let (release, wait) = crossbeam_channel::bounded::<()>(0);
     cluster
         .handle(leader)
-        .propose_with("x", move |_| assert!(wait.recv().is_err(), "it waits until the other end is dropped"));
+        .propose("x")
+        .on_done(move |_| assert!(wait.recv().is_err(), "it waits until the other end is dropped"));
     let tickets: Vec<_> = (0..40).map(|_| cluster.handle(leader).propose("y")).collect();
     drop(release);
     let outcomes: Vec<_> = tickets.into_iter().map(outcome).collect();
@@ -152,7 +153,6 @@ fn nonsense_from_nowhere_stops_nobody() {
         // Of the time before the first term, so that it is nonsense and no election.
         handle.deliver(Envelope { from, to: NodeId(1 + from.0 % 4), term: Term(0), message });
     }
-    handle.deliver_many([]);
     handle.report_unreachable(NodeId(77));
     handle.report_snapshot(NodeId(77), SnapshotStatus::Finish);
     cluster.apply(leader, "still here");

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate::{
-    Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, Snapshot, SnapshotSaver,
-    StorageError, StorageWriter,
+    Config, Inbox as _, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, Snapshot,
+    SnapshotSaver, StorageError, StorageWriter,
     runtime::{Part, RefusalReason, StopReason, UnknownReason},
 };
 use slog::{Discard, Logger, o};
@@ -78,12 +78,12 @@ fn i3_a_state_machine_that_panics_stops_its_node_and_leaves_nobody_waiting() {
 fn i3_a_callback_that_panics_or_drops_the_node_harms_nobody_else() {
     for id in ALONE {
         let mut cluster = Cluster::of(&[id], options());
-        cluster.handle(cluster.leader()).propose_with("x", |_| panic!("a client's own mistake"));
+        cluster.handle(cluster.leader()).propose("x").on_done(|_| panic!("a client's own mistake"));
         assert_eq!(outcome(cluster.handle(id).propose("y")), Outcome::Applied(2));
 
         let handle = cluster.handle(id);
         let node = cluster.take(id);
-        handle.propose_with("z", move |_| drop(node));
+        handle.propose("z").on_done(move |_| drop(node));
         let reason = eventually("it stops", || handle.stop_reason());
         assert!(matches!(reason, StopReason::Requested), "{reason}");
     }

@@ -26,7 +26,7 @@ fn an_outcome_is_waited_for_polled_awaited_or_called_for() {
     let (told, outcomes) = unbounded();
     let tell = move |outcome| told.send(outcome).unwrap();
     handle.propose("call").on_done(tell.clone());
-    handle.propose_with("call at once", tell.clone());
+    handle.propose("call at once").on_done(tell.clone());
     assert_eq!(outcomes.recv_timeout(PATIENCE), Ok(Outcome::Applied(4)));
     assert_eq!(outcomes.recv_timeout(PATIENCE), Ok(Outcome::Applied(5)));
 
@@ -43,4 +43,19 @@ fn a_ticket_that_is_still_pending_comes_back() {
     cluster.network.isolate(leader);
     let pending = cluster.handle(leader).propose("x").wait(Duration::from_millis(1)).unwrap_err();
     assert!(matches!(outcome(pending.ticket), Outcome::Unknown(_) | Outcome::NotAccepted(_)));
+}
+
+#[test]
+fn a_callback_does_not_wait_for_its_own_node() {
+    let cluster = Cluster::start(1, options());
+    let (handle, (told, results)) = (cluster.handle(cluster.leader()), unbounded());
+    // If the outcome is there already, this thread makes the callback, and may wait.
+    let later = eventually("the applier makes a callback", || {
+        let (inner, told) = (handle.clone(), told.clone());
+        handle
+            .propose("first")
+            .on_done(move |_| told.send(inner.propose("second").wait(Duration::MAX)).unwrap());
+        results.recv_timeout(PATIENCE).unwrap().err()
+    });
+    assert!(matches!(outcome(later.ticket), Outcome::Applied(_)));
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
-    Config, DiskLog, DiskOptions, Entries, Entry, EntryId, Envelope, GroupId, LogIndex, MemStorage,
-    Membership, Message, Node, NodeId, Options, Outcome, StorageWriter, Term, Transport, runtime::ApplyOn,
+    Config, DiskLog, DiskOptions, Entries, Entry, EntryId, Envelope, GroupId, Inbox as _, LogIndex,
+    MemStorage, Membership, Message, Node, NodeId, Options, Outcome, StorageWriter, Term, Transport,
 };
 use slog::{Discard, Logger, o};
 
@@ -33,11 +33,10 @@ fn logger() -> Logger {
 }
 
 impl Alone {
-    fn new(storage: impl StorageWriter + 'static, apply_on: ApplyOn) -> Self {
+    fn new(storage: impl StorageWriter + 'static) -> Self {
         let (sender, sent) = unbounded();
         let mut options = Options::default();
         (options.tick, options.stop_transfer_ticks) = (Duration::from_secs(3600), 0);
-        options.apply_on = apply_on;
         let (config, journal) = (Config::new(NodeId(1), 1), Journal::default());
         let node = Node::start(config, options, journal.clone(), storage, Sent(sender), logger()).unwrap();
         Self { node, sent, journal }
@@ -58,18 +57,15 @@ impl Alone {
     }
 }
 
-/// With the writer and the applier in line or on threads of their own.
+/// With writes in line, and on the writer thread.
 fn in_each_way(test: impl Fn(Alone)) {
     let voters = || [1, 2].map(NodeId);
-    // Where clients run the loop, followers hear of the last commit with the next tick, which does not come here.
-    for apply_on in [ApplyOn::Worker, ApplyOn::OwnThread] {
-        test(Alone::new(MemStorage::with_voters(voters()), apply_on));
-        let directory = tempfile::tempdir().unwrap();
-        let initial_members = Membership::of_voters(voters());
-        let log = DiskLog::open(directory.path(), DiskOptions::default(), logger()).unwrap();
-        let storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
-        test(Alone::new(storage, apply_on));
-    }
+    test(Alone::new(MemStorage::with_voters(voters())));
+    let directory = tempfile::tempdir().unwrap();
+    let initial_members = Membership::of_voters(voters());
+    let log = DiskLog::open(directory.path(), DiskOptions::default(), logger()).unwrap();
+    let storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
+    test(Alone::new(storage));
 }
 
 /// In another implementation, the work that a message caused was done only when the next message arrived.

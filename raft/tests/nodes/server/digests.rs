@@ -5,7 +5,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use quorate::{Consistency, Group, client::Admin, runtime::ApplyOn, server::Comparison};
+use quorate::{Consistency, Group, client::Admin, server::Comparison};
 
 use super::*;
 
@@ -207,7 +207,7 @@ fn an_idle_group_is_compared_without_a_command_and_stays_quiesced() {
     let (setup, servers) = Setup::new(Some(Duration::from_secs(4)));
     // Like a state on disk, this one has a thread of its own, whose work must not wake the group either.
     let named = servers.each_ref().map(|server| {
-        let group = server.group("idle").configure(|config| config.node.apply_on = ApplyOn::OwnThread);
+        let group = server.group("idle");
         group.start(Jobs::default()).unwrap().with_timeout(PATIENCE)
     });
     named[0].call(Change::AddRandom).unwrap();

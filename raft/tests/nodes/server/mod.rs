@@ -8,6 +8,7 @@ mod damage;
 mod data_dirs;
 mod digests;
 mod groups;
+mod guest;
 mod health;
 mod leadership;
 mod log_messages;

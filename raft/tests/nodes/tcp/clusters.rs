@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use quorate::{NodeId, Options, TcpOptions, transport::tcp::Secret};
 
+use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
     support::{
         cluster::{Cluster, options, with_backoff},
@@ -61,8 +62,10 @@ fn three_nodes_elect_a_leader_and_replicate() {
         cluster.apply(leader, &command);
         cluster.members.keys().for_each(|id| cluster.wait_for(*id, &command));
     }
-    let statistics = cluster.members[&leader].transport.statistics();
-    assert!(statistics.peers().iter().all(|peer| peer.is_connected && peer.messages_sent > 0));
+    let transport = &cluster.members[&leader].transport;
+    let has_sent =
+        |peer: &&NodeId| PeerStatistics::of(&transport.metrics(), **peer).unwrap().messages_sent > 0;
+    assert_eq!(transport.connected_peers().iter().filter(has_sent).count(), 2);
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn a_leader_whose_connections_stand_still_is_replaced() {
     proxied.cluster.leader_among(|id| id != leader);
     // Nobody closes these connections -> the others give them up because they are silent.
     for (id, member) in proxied.cluster.members.iter().filter(|(id, _)| **id != leader) {
-        let is_connected = || member.transport.statistics().peer(leader).unwrap().is_connected;
+        let is_connected = || PeerStatistics::of(&member.transport.metrics(), leader).unwrap().is_connected;
         eventually(&format!("{id} gives up"), || (!is_connected()).then_some(()));
     }
     proxied.around(leader).for_each(Proxy::heal);
@@ -117,8 +120,9 @@ fn expect_damage_is_noticed(tcp: &TcpOptions) {
     proxied.agree_on(b"undamaged");
     let all_whole = |lines: Vec<Bytes>| lines.iter().all(|line| *line == command || **line == *b"undamaged");
     assert!(proxied.cluster.members.values().all(|member| all_whole(member.journal.lines())));
-    let malformed =
-        |member: &crate::tcp::support::cluster::Member| member.transport.statistics().transport().malformed;
+    let malformed = |member: &crate::tcp::support::cluster::Member| {
+        TransportStatistics::of(&member.transport.metrics()).malformed
+    };
     assert!(proxied.cluster.members.values().map(malformed).sum::<u64>() > 0, "the damage was noticed");
 }
 

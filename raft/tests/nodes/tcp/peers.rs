@@ -7,8 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{NodeId, TcpOptions, transport::tcp::Dropped};
+use quorate::{NodeId, TcpOptions};
 
+use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
     support::{
         cluster::with_backoff,
@@ -70,12 +71,12 @@ fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
     // Nothing passes: once the system takes no more, messages of a megabyte stay in the queue.
     eventually("the queue is full", || {
         one.send(append(1, 2, 1, 1 << 20));
-        (one.peer(2).dropped(Dropped::QueueFull) > 0).then_some(())
+        (one.peer(2).dropped("queue_full") > 0).then_some(())
     });
     assert!(one.peer(2).queue_messages <= 10);
     let last = QUEUE_MESSAGES_MAX + 10;
     (1..=last).for_each(|number| one.send(notice(1, 2, number)));
-    assert!(one.peer(2).queue_messages as u64 <= QUEUE_MESSAGES_MAX);
+    assert!(one.peer(2).queue_messages <= QUEUE_MESSAGES_MAX);
     assert!(one.record(|record| record.unreachable.contains(&NodeId(2))));
     proxy.heal();
     let came = two.until("the last comes", |record| {
@@ -105,7 +106,7 @@ fn what_a_connection_takes_only_in_part_arrives_whole_and_in_order() {
     proxy.heal();
     two.until("all have come", |record| (record.messages.len() == sent.len()).then_some(()));
     two.record(|record| assert!(record.messages == sent, "all are whole, and in order"));
-    assert_eq!((one.peer(2).connections, one.peer(2).dropped(Dropped::QueueFull)), (1, 0));
+    assert_eq!((one.peer(2).connections, one.peer(2).dropped("queue_full")), (1, 0));
 }
 
 #[test]
@@ -118,11 +119,11 @@ fn a_queue_is_bounded_in_bytes_too() {
     let _caller = listener.accept().unwrap();
     (0..5).for_each(|_| one.send(append(1, 2, 1, 30_000)));
     let peer = one.peer(2);
-    assert_eq!((peer.queue_messages, peer.dropped(Dropped::QueueFull)), (3, 2));
+    assert_eq!((peer.queue_messages, peer.dropped("queue_full")), (3, 2));
     assert!(peer.queue_bytes <= 100_000);
     // One that is larger than all the room stays, alone.
     one.send(append(1, 2, 1, 200_000));
-    assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped(Dropped::QueueFull)), (1, 5));
+    assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped("queue_full")), (1, 5));
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn a_message_that_the_peer_does_not_take_is_dropped_and_the_others_go_on() {
     one.send(notice(1, 2, 7));
     two.until("the next comes", |record| (numbers(&record.messages) == [7]).then_some(()));
     let peer = one.peer(2);
-    assert_eq!((peer.dropped(Dropped::TooLarge), peer.connections), (1, 1));
+    assert_eq!((peer.dropped("too_large"), peer.connections), (1, 1));
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn a_peer_that_is_not_there_is_reported_and_found_when_it_comes() {
     one.send(notice(1, 2, 1));
     one.until("it is reported", |record| record.unreachable.contains(&NodeId(2)).then_some(()));
     eventually("it is tried again and again", || (one.peer(2).failed_attempts > 3).then_some(()));
-    eventually("what waited is dropped", || (one.peer(2).dropped(Dropped::Disconnected) == 1).then_some(()));
+    eventually("what waited is dropped", || (one.peer(2).dropped("disconnected") == 1).then_some(()));
 
     let recorder = Endpoint::new(2, TcpOptions::default());
     one.knows(2, &recorder);
@@ -233,7 +234,7 @@ fn messages_for_a_peer_that_was_removed_or_never_set_are_dropped() {
     one.send(notice(1, 9, 1));
     one.send(notice(1, 1, 1));
     assert_eq!(one.statistics().unaddressed, 3);
-    assert!(one.transport.statistics().peer(NodeId(2)).is_none());
+    assert!(PeerStatistics::of(&one.transport.metrics(), NodeId(2)).is_none());
     // Set again, it is reached again.
     one.knows(2, &two);
     one.send_until_heard(1, 2, &two);
@@ -246,7 +247,7 @@ fn what_comes_before_an_inbox_is_attached_is_dropped_and_counted() {
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     eventually("it is counted", || {
         one.send(notice(1, 2, 1));
-        (two.statistics().transport().unattached > 0).then_some(())
+        (TransportStatistics::of(&two.metrics()).unattached > 0).then_some(())
     });
 }
 
@@ -275,11 +276,17 @@ fn stopping_ends_all_threads_whatever_they_wait_for() {
     let _stranger = crate::tcp::unauthenticated::stranger(&one, b"quorate");
     eventually("the stranger is there", || (one.statistics().unauthenticated == 1).then_some(()));
 
-    let (statistics, address) = (one.transport.statistics(), one.transport.local_address());
+    let (statistics, address) = (one.transport.metrics(), one.transport.local_address());
     let own_prefix = "n1-";
     assert!(names_of_threads().iter().any(|name| name.starts_with(own_prefix)) || !cfg!(target_os = "linux"));
     expect_end(move || one.transport.stop());
-    assert_eq!((statistics.transport().connections, statistics.transport().unauthenticated), (0, 0));
+    assert_eq!(
+        (
+            TransportStatistics::of(&statistics).connections,
+            TransportStatistics::of(&statistics).unauthenticated
+        ),
+        (0, 0)
+    );
     eventually("the address is free", || TcpListener::bind(address).ok());
     expect_end(move || drop(two));
 }
@@ -306,13 +313,13 @@ fn the_last_handle_may_be_dropped_by_a_message() {
     let two = crate::tcp::support::cluster::transport(2, TcpOptions::default());
     one.transport.set_peer(NodeId(2), two.local_address().to_string());
     let (told, end) = mpsc::channel();
-    let (attaching, statistics) = (two.clone(), two.statistics());
+    let (attaching, statistics) = (two.clone(), two.metrics());
     attaching.attach(Owner(parking_lot::Mutex::new(Some(two)), told));
     drop(attaching);
     one.wait_until_connected(2);
     one.send(notice(1, 2, 1));
     end.recv_timeout(PATIENCE).expect("it ends");
-    assert_eq!(statistics.transport().panics, 0);
+    assert_eq!(TransportStatistics::of(&statistics).panics, 0);
 }
 
 /// The pings wait behind the message, which takes longer than `TcpOptions::timeout`.

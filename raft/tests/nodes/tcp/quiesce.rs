@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, thread, time::Duration};
 use bytes::Bytes;
 use quorate::{
     Config, GroupId, Handle, LeadershipChange, MemStorage, Node, NodeId, Options, Outcome, StateRole,
-    TcpTransport,
-    runtime::{Host, Workers},
+    TcpTransport, runtime::Host,
 };
 
 use crate::tcp::{
@@ -24,7 +23,6 @@ struct Server {
 }
 
 struct Servers {
-    workers: Workers,
     servers: BTreeMap<u64, Server>,
     storages: BTreeMap<(u64, GroupId), MemStorage>,
     lives: u64,
@@ -39,9 +37,7 @@ impl Servers {
     }
 
     fn with_timeout(timeout: Duration) -> Self {
-        let workers = Workers::new(2).unwrap();
-        let mut servers =
-            Self { workers, servers: BTreeMap::new(), storages: BTreeMap::new(), lives: 0, timeout };
+        let mut servers = Self { servers: BTreeMap::new(), storages: BTreeMap::new(), lives: 0, timeout };
         SERVERS.into_iter().for_each(|id| servers.start(id));
         servers.wait_for_quiesce();
         servers
@@ -55,7 +51,7 @@ impl Servers {
             server.transport.set_peer(NodeId(id), transport.local_address().to_string());
             transport.set_peer(NodeId(*other), server.transport.local_address().to_string());
         }
-        let host = Host::new(&self.workers).with_quiescence(Some(&transport), tick, self.timeout).unwrap();
+        let host = Host::new(2).unwrap().with_quiescence(Some(&transport), tick, self.timeout).unwrap();
         self.servers.insert(id, Server { transport, host, nodes: BTreeMap::new() });
         (1..=GROUPS).for_each(|group| self.start_node(id, GroupId(group)));
     }

@@ -1,8 +1,9 @@
 //! A follower that needs a snapshot, on a link over which that takes long, while the others go on writing.
 
 use bytes::Bytes;
-use quorate::{NodeId, TcpOptions, transport::tcp::PeerStatistics};
+use quorate::{NodeId, TcpOptions};
 
+use crate::tcp::support::statistics::PeerStatistics;
 use crate::tcp::{
     clusters::Proxied,
     support::cluster::{SNAPSHOT_TICKS, options},
@@ -58,7 +59,8 @@ impl Behind {
 
     /// What has come from the leader.
     fn received(&self) -> PeerStatistics {
-        self.proxied.cluster.members[&self.follower].transport.statistics().peer(self.leader).unwrap()
+        PeerStatistics::of(&self.proxied.cluster.members[&self.follower].transport.metrics(), self.leader)
+            .unwrap()
     }
 
     /// The follower catches up, after one snapshot.
@@ -117,7 +119,7 @@ fn a_large_snapshot_whose_connection_breaks_is_not_sent_from_its_beginning() {
     eventually("the snapshot arrives", || (behind.received().snapshots_received > 0).then_some(()));
     // What the follower has received is not sent again; what was on its way when a connection broke is.
     let transport = &behind.proxied.cluster.members[&behind.leader].transport;
-    let sent = transport.statistics().peer(behind.follower).unwrap().bytes_sent;
+    let sent = PeerStatistics::of(&transport.metrics(), behind.follower).unwrap().bytes_sent;
     println!("{sent} bytes were sent for a snapshot of {SNAPSHOT_BYTES}, over 4 connections");
     assert!(sent < SNAPSHOT_BYTES * 3 / 2, "{sent} bytes were sent for a snapshot of {SNAPSHOT_BYTES}");
     behind.finish();

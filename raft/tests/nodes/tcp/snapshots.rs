@@ -9,7 +9,6 @@ use std::{
 
 use quorate::{
     EntryId, Envelope, Membership, Message, NodeId, Snapshot, SnapshotData, SnapshotSource, TcpOptions, Term,
-    transport::tcp::Dropped,
 };
 
 use crate::tcp::{
@@ -231,7 +230,7 @@ fn d13_a_snapshot_of_a_newer_term_takes_the_place_of_an_older_one() {
     one.send(newer.clone());
     assert_eq!(one.until("one arrives", reports), [true]);
     assert_eq!(two.record(|record| std::mem::take(&mut record.messages)), [newer]);
-    assert_eq!(one.peer(2).dropped(Dropped::Superseded), 1);
+    assert_eq!(one.peer(2).dropped("superseded"), 1);
 }
 
 /// One that leads no more would else take half of a slow link for a snapshot that nobody needs.

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::runtime::ApplyOn;
-
 use crate::{plan::NodeSettings, random::Random};
 
 /// How many of a thousand clusters keep the defaults, except for leases and for when logs are compacted.
@@ -52,9 +50,6 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         max_pending_requests: [100, 1_000],
         request_timeout: [Some(tick * election_ticks * 2), Some(Duration::from_secs(10))],
         stop_transfer_ticks: [0, 2 * election_ticks],
-        apply_on: [ApplyOn::OwnThread],
-        catch_up_rounds: [2, 4],
-        catch_up_ticks: [2_000],
         catch_up_log_bytes: [2_000, 50_000],
         epoch: [3],
         max_pending_reads: [20, 200],
@@ -62,8 +57,7 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         snapshot_ticks: [3 * election_ticks],
         write_stall_ticks: [election_ticks, 200],
         max_pending_messages: [50, 500],
-        max_messages_per_turn: [1, 10],
-        max_requests_per_turn: [1, 10],
+        max_events_per_iteration: [1, 10],
         stop_timeout: [Duration::from_secs(3)],
         snapshot_expansion_factor: [0, 1],
         sync_state_after: [Duration::from_millis(200), Duration::from_secs(30)],

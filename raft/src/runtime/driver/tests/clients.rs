@@ -28,7 +28,7 @@ fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
     let budget = MemoryBudget::of(2_000);
     let [mut busy, mut quiet] = [(); 2].map(|()| Cluster::new(3, &options()));
     for cluster in [&mut busy, &mut quiet] {
-        cluster.node(1).limit_by(budget.share());
+        cluster.node(1).proposals.budget = budget.share();
         cluster.cut_off.insert(1);
     }
     let is_refused = |cluster: &mut Cluster| {
@@ -48,9 +48,8 @@ fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
 fn commands_that_were_proposed_together_end_together() {
     let mut cluster = Cluster::new(3, &options());
     let propose = |cluster: &mut Cluster, commands: [&'static str; 2]| {
-        let (completion, ticket) = Completion::<usize>::many(commands.len());
-        let commands = commands.map(|command| Bytes::from_static(command.as_bytes()));
-        cluster.node(1).propose_all(commands.into(), completion);
+        let (waiter, ticket) = many::<usize>(commands.len());
+        cluster.node(1).admit(&commands, None, waiter);
         ticket
     };
     let mut applied = propose(&mut cluster, ["a", "b"]);
@@ -133,8 +132,8 @@ fn i3_a_node_that_stops_tells_who_waits_for_what() {
     let (mut appended, mut query) = (cluster.propose(1, "a"), cluster.query(1));
     let mut forwarded = cluster.propose(2, "b");
     cluster.settle();
-    cluster.node(1).stop();
-    cluster.node(2).stop();
+    cluster.restart(1);
+    cluster.restart(2);
     assert_eq!(appended.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
     assert_eq!(forwarded.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
     assert_eq!(query.try_take(), Some(refused(RefusalReason::Stopped, None)));
@@ -150,7 +149,7 @@ fn i1_a_command_in_the_state_machines_hands_outlives_its_leaders_office() {
     cluster.node(1).raw.step_down();
     let mut query = cluster.query(1);
     for _ in 0..200 {
-        cluster.node(1).on_tick();
+        cluster.node(1).tick(None);
         cluster.nodes[0].write(&mut Outgoing::default());
     }
     assert_eq!(command.try_take(), None, "the command still waits for a leader");
@@ -170,8 +169,8 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
     let mut cluster = Cluster::new(3, &options());
     let term = cluster.node(1).status().core.hard_state.term;
     let propose = |cluster: &mut Cluster, id, term| {
-        let (completion, ticket) = Completion::<usize>::ticket();
-        cluster.node(id).propose_in_term(term, Bytes::from_static(b"worked out"), completion);
+        let (waiter, ticket) = one::<usize>();
+        cluster.node(id).admit(&["worked out"], Some(term), waiter);
         cluster.settle();
         ticket
     };
@@ -179,7 +178,7 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
     let not_led = |leader| Some(refused(RefusalReason::TermNotLed { term }, Some(leader)));
     assert_eq!(propose(&mut cluster, 2, term).try_take(), not_led(1), "a follower does not forward it");
     for (former, next) in [(1, 2), (2, 1)] {
-        cluster.node(former).transfer_leader(NodeId(next), Completion::callback(drop));
+        cluster.node(former).transfer_leader(next).on_done(drop);
         cluster.settle();
         cluster.propose(usize::try_from(next).unwrap(), "changes the state").on_done(drop);
         cluster.settle();
@@ -219,11 +218,11 @@ fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
 
     // The former leader has stepped down, and knows no other leader.
     let mut late = cluster.propose(1, "c");
-    cluster.tick(30);
+    cluster.tick(29);
     assert_eq!(late.try_take(), None);
     cluster.tick(1);
     assert_eq!(late.try_take(), Some(refused(RefusalReason::NoLeader, None)));
     let mut stopped = cluster.propose(1, "d");
-    cluster.node(1).stop();
+    cluster.restart(1);
     assert_eq!(stopped.try_take(), Some(refused(RefusalReason::Stopped, None)));
 }

@@ -1,16 +1,17 @@
 //! Copies of the whole state.
 
 use super::{
+    compaction::short_log,
     membership::{add_voter, text},
-    snapshots::short_log,
     *,
 };
 use crate::runtime::Export;
 
 impl Cluster {
     fn export(&mut self, id: usize) -> Ticket<Export> {
-        let (completion, ticket) = Completion::ticket();
-        self.node(id).export(completion);
+        let ((waiter, ticket), driver) = (one(), self.node(id));
+        let read = Read { queries: None, consistency: Consistency::Linearizable, waiter };
+        driver.reads.admit(read, driver.raw.leader(), &mut driver.context);
         ticket
     }
 }
@@ -35,7 +36,7 @@ fn a_copy_of_a_follower_contains_all_that_was_acknowledged() {
     let mut export = cluster.export(2);
     cluster.settle();
     assert!(contents(&mut export).is_none(), "the follower lacks an entry");
-    assert!(!cluster.node(2).can_quiesce());
+    assert!(!cluster.node(2).is_idle());
     cluster.is_lost = |_| false;
     cluster.tick(5);
     let members = "voters=[n1 n2 n3]".to_owned();
@@ -82,11 +83,11 @@ fn a_copy_has_the_membership_of_its_last_entry_while_a_snapshot_arrives() {
     let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let answer = Message::ReadIndexResponse { token, index: LogIndex(1) };
     for message in [Message::SnapshotRequest { snapshot }, answer] {
-        cluster.node(3).on_message(Envelope { from: NodeId(1), to: NodeId(3), term, message }).unwrap();
+        cluster.node(3).receive(Envelope { from: NodeId(1), to: NodeId(3), term, message });
     }
-    cluster.node(3).run(&mut Outgoing::default()).unwrap();
+    cluster.node(3).run(&mut Outgoing::default());
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n4]");
-    assert!(cluster.node(3).applied < last, "the snapshot is not written yet");
+    assert!(cluster.node(3).dispatch.applied < last, "the snapshot is not written yet");
 
     cluster.nodes[2].run(&mut Outgoing::default());
     let (found, members, lines) = contents(&mut export).unwrap();

@@ -21,8 +21,8 @@ impl Timed {
 
     fn tick(&mut self) {
         self.now += options().tick;
-        self.cluster.nodes.iter_mut().for_each(|node| node.driver.update_guard(self.now));
-        self.cluster.tick(1);
+        self.cluster.nodes.iter_mut().for_each(|node| node.driver.tick(Some(self.now)));
+        self.cluster.settle();
     }
 
     /// Creates a cluster in which node 1 is the leader and holds a guard.
@@ -37,7 +37,7 @@ impl Timed {
     fn holder(&self) -> Option<(NodeId, FencingToken)> {
         let is_held = |guard: &&Arc<SharedGuard>| guard.is_held_at(self.now);
         let guard = |node: &Member| {
-            node.driver.guard().filter(is_held).map(|guard| (node.driver.raw().id(), guard.token()))
+            node.driver.guards.guard().filter(is_held).map(|guard| (node.driver.raw.id(), guard.token()))
         };
         let holders: Vec<_> = self.cluster.nodes.iter().filter_map(guard).collect();
         assert!(holders.len() <= 1, "{holders:?} at {:?}", self.now);
@@ -86,10 +86,9 @@ fn a_leader_that_is_cut_off_loses_its_guard_before_another_has_one() {
 fn a_leader_that_never_hears_of_its_successor_loses_its_guard_in_time() {
     let mut timed = Timed::with_guard();
     timed.cluster.is_lost = |envelope| envelope.to == NodeId(1);
-    let (completion, _ticket) = Completion::ticket();
-    timed.cluster.node(1).transfer_leader(NodeId(2), completion);
+    timed.cluster.node(1).transfer_leader(2).on_done(drop);
     timed.cluster.settle();
-    assert_eq!(timed.cluster.node(2).raw().role(), StateRole::Leader);
+    assert_eq!(timed.cluster.node(2).raw.role(), StateRole::Leader);
     assert_eq!(timed.holder(), Some((NodeId(1), token(1))), "it cannot know yet");
     assert_eq!(timed.succeed(), (NodeId(2), token(2)));
 }
@@ -97,7 +96,7 @@ fn a_leader_that_never_hears_of_its_successor_loses_its_guard_in_time() {
 #[test]
 fn a_leader_that_steps_down_gives_its_guard_up_at_once() {
     let mut timed = Timed::with_guard();
-    let guard = Arc::clone(timed.cluster.node(1).guard().unwrap());
+    let guard = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
     timed.cluster.node(1).raw.step_down();
     timed.cluster.settle();
     assert!(!guard.is_held_at(timed.now));
@@ -106,7 +105,7 @@ fn a_leader_that_steps_down_gives_its_guard_up_at_once() {
 #[test]
 fn a_leader_that_is_confirmed_again_in_its_term_gets_another_guard() {
     let mut timed = Timed::with_guard();
-    let before = Arc::clone(timed.cluster.node(1).guard().unwrap());
+    let before = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
     // No other leader was elected meanwhile, and this leader has not noticed that it could reach nobody.
     timed.now += options().tick * ELECTION;
     assert!(!before.is_held_at(timed.now));
@@ -118,7 +117,7 @@ fn a_leader_that_is_confirmed_again_in_its_term_gets_another_guard() {
 #[test]
 fn a_new_epoch_replaces_the_guard_by_one_with_a_greater_token() {
     let mut timed = Timed::with_guard();
-    let before = Arc::clone(timed.cluster.node(1).guard().unwrap());
+    let before = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
     let _ticket = timed.cluster.propose(3, "epoch 5");
     (0..2).for_each(|_| timed.tick());
     assert_eq!(timed.holder(), Some((NodeId(1), FencingToken { epoch: 5, term: Term(1) })));
@@ -132,10 +131,9 @@ fn a_leader_has_no_guard_before_its_state_machine_knows_the_epoch() {
     timed.cluster.stalled.insert(2);
     let _ticket = timed.cluster.propose(1, "epoch 5");
     timed.tick();
-    let (completion, _ticket) = Completion::ticket();
-    timed.cluster.node(1).transfer_leader(NodeId(2), completion);
+    timed.cluster.node(1).transfer_leader(2).on_done(drop);
     (0..5 * ELECTION).for_each(|_| timed.tick());
-    assert_eq!(timed.cluster.node(2).raw().role(), StateRole::Leader);
+    assert_eq!(timed.cluster.node(2).raw.role(), StateRole::Leader);
     assert_eq!(timed.holder(), None);
     timed.cluster.stalled.clear();
     assert_eq!(timed.succeed(), (NodeId(2), FencingToken { epoch: 5, term: Term(2) }));
@@ -179,7 +177,7 @@ fn a_leader_keeps_its_guard_while_its_state_machine_is_far_behind() {
         *node = Member::new(config, storage, &options());
     }
     timed.cluster.settle();
-    timed.cluster.node(1).campaign();
+    timed.cluster.node(1).raw.campaign().unwrap();
     timed.cluster.settle();
     (0..2 * ELECTION).for_each(|_| timed.tick());
     assert_eq!(timed.holder(), Some((NodeId(1), token(2))));
@@ -187,7 +185,7 @@ fn a_leader_keeps_its_guard_while_its_state_machine_is_far_behind() {
     for tick in 0..ELECTION {
         timed.cluster.propose(1, "a").on_done(drop);
         timed.tick();
-        assert_eq!(timed.cluster.node(1).raw().role(), StateRole::Leader);
+        assert_eq!(timed.cluster.node(1).raw.role(), StateRole::Leader);
         assert_eq!(timed.holder(), Some((NodeId(1), token(2))), "after {tick} ticks");
     }
 }

@@ -8,26 +8,35 @@ use std::{
 
 use bytes::Bytes;
 use crossbeam_channel::unbounded;
-use slog::{Discard, o};
+use slog::{Discard, Logger, o};
 
-use super::{jobs::Questions, snapshot::SnapshotMade, *};
+use super::{
+    proposals::Proposal,
+    reads::Read,
+    snapshots::{SnapshotTask, cancellation::Cancellation},
+    *,
+};
 use crate::{
-    SnapshotWriter,
-    consensus::{LogIndex, MemStorage, Message, NodeId, StateRole, Term},
+    consensus::{MemStorage, Message, Term},
     runtime::{
-        Completion, Consistency, Outcome, RefusalReason, Ticket, UnknownReason, test_state_machine::Journal,
+        Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
+        applier::ApplyJob,
+        request::batch::Waiter,
+        tests::{Journal, many, one},
+        writer::{WriteJob, Writer},
     },
 };
 
 mod clients;
+mod compaction;
 mod exports;
 mod guards;
 mod membership;
 mod pipelined;
 mod reads;
+mod readys;
 mod rebuilds;
 mod snapshot_memberships;
-mod snapshots;
 mod status;
 mod transfers;
 
@@ -60,23 +69,91 @@ fn with_request_timeout(ticks: u32) -> Options {
     Options { request_timeout: Some(options().tick * ticks), ..options() }
 }
 
+/// What the loop does with a driver, in single steps.
+impl Driver {
+    fn open_journal(
+        config: Config,
+        options: Options,
+        storage: &impl StorageWriter,
+    ) -> (Self, Applier<Journal>) {
+        let conditions = Conditions::new(Logger::root(Discard, o!()));
+        Self::open(config, options, (Journal::default(), None), storage, conditions).unwrap()
+    }
+
+    fn run(&mut self, outgoing: &mut Outgoing) {
+        self.propose();
+        self.reads.ask(&mut self.raw);
+        self.handle_ready().unwrap();
+        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
+        outgoing.append(&mut self.outbox);
+    }
+
+    fn receive(&mut self, envelope: Envelope) {
+        self.step(envelope, Default::default).unwrap();
+    }
+
+    fn admit(&mut self, commands: &[&str], term: Option<Term>, waiter: Waiter) {
+        let commands = commands.iter().map(|command| Bytes::copy_from_slice(command.as_bytes())).collect();
+        self.proposals.admit(Proposal { commands, term, waiter }, &self.raw, &mut self.context);
+    }
+
+    fn submit(&mut self, command: &str) -> Ticket<usize> {
+        let (waiter, ticket) = one();
+        self.admit(&[command], None, waiter);
+        self.propose();
+        ticket
+    }
+
+    fn query(&mut self, consistency: Consistency) -> Ticket<Vec<String>> {
+        let (waiter, ticket) = one();
+        let read = Read { queries: Some(Box::new(vec![()])), consistency, waiter };
+        self.reads.admit(read, self.raw.leader(), &mut self.context);
+        ticket
+    }
+
+    fn transfer_leader(&mut self, to: u64) -> Ticket<()> {
+        let (completion, ticket) = Completion::ticket();
+        self.transfers.request(NodeId(to), completion, &mut self.raw, &self.context);
+        ticket
+    }
+
+    fn begin_stop(&mut self) {
+        self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
+    }
+
+    fn take_write_jobs(&mut self) -> Vec<WriteJob> {
+        std::mem::take(&mut self.writes.jobs)
+    }
+
+    fn take_apply_jobs(&mut self) -> Vec<ApplyJob> {
+        if self.snapshots.is_rebuilding() { Vec::new() } else { std::mem::take(&mut self.dispatch.jobs) }
+    }
+
+    fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+        self.snapshots.task.take().map(|task| *task)
+    }
+
+    fn make_snapshot(&mut self, task: SnapshotTask) {
+        let made = task.run(Cancellation::default());
+        self.snapshots.on_made(made, &self.raw, (&mut self.writes, &self.dispatch), &mut self.context);
+    }
+}
+
 impl Member {
     fn new(config: Config, storage: &MemStorage, options: &Options) -> Self {
-        let logger = Logger::root(Discard, o!());
-        let (driver, writer, applier) =
-            Driver::open(config, options.clone(), Journal::default(), storage.clone(), logger).unwrap();
-        Self { driver, writer, applier }
+        let (driver, applier) = Driver::open_journal(config, options.clone(), storage);
+        Self { driver, writer: Writer::new(storage.clone()), applier }
     }
 
     /// Sends the node's messages and executes its write jobs, but not its apply jobs.
     fn write(&mut self, outgoing: &mut Outgoing) {
         loop {
-            self.driver.run(outgoing).unwrap();
-            let written = self.writer.run(self.driver.take_write_jobs()).unwrap();
-            self.driver.on_written(written, outgoing);
-            if !self.driver.has_work() {
+            self.driver.run(outgoing);
+            if self.driver.writes.jobs.is_empty() && !self.driver.has_work() {
                 return;
             }
+            let written = self.writer.run(self.driver.take_write_jobs()).unwrap();
+            self.driver.on_written(written);
         }
     }
 
@@ -84,23 +161,23 @@ impl Member {
     fn run(&mut self, outgoing: &mut Outgoing) {
         loop {
             self.write(outgoing);
-            let applied = self.applier.run(self.driver.take_apply_jobs()).unwrap();
-            self.driver.on_applied(applied);
-            if !self.driver.has_work() {
+            let jobs = self.driver.take_apply_jobs();
+            if jobs.is_empty() {
                 return;
             }
+            self.driver.on_applied(self.applier.run_all(jobs).unwrap());
         }
     }
 
     /// Makes a snapshot if one is due. Returns whether it was.
     fn make_snapshot(&mut self) -> bool {
         let Some(task) = self.driver.take_snapshot_task() else { return false };
-        self.keep(task.run());
+        self.keep(task);
         true
     }
 
-    fn keep(&mut self, made: SnapshotMade) {
-        self.driver.on_snapshot_made(made);
+    fn keep(&mut self, task: SnapshotTask) {
+        self.driver.make_snapshot(task);
         self.run(&mut Outgoing::default());
     }
 }
@@ -120,7 +197,7 @@ impl Cluster {
         let nodes = nodes.collect();
         let (cut_off, stalled) = (BTreeSet::new(), BTreeSet::new());
         let mut cluster = Self { nodes, storages, cut_off, stalled, is_lost: |_| false };
-        cluster.node(1).campaign();
+        cluster.node(1).raw.campaign().unwrap();
         cluster.settle();
         assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
         cluster
@@ -139,15 +216,16 @@ impl Cluster {
     }
 
     fn propose(&mut self, id: usize, command: &'static str) -> Ticket<usize> {
-        let (completion, ticket) = Completion::ticket();
-        self.node(id).propose(Bytes::from_static(command.as_bytes()), completion);
-        ticket
+        self.node(id).submit(command)
     }
 
     fn query(&mut self, id: usize) -> Ticket<Vec<String>> {
-        let (completion, ticket) = Completion::ticket();
-        self.node(id).query(Questions::one(()), Consistency::Linearizable, completion);
-        ticket
+        self.node(id).query(Consistency::Linearizable)
+    }
+
+    /// Stops a node and starts it again.
+    fn restart(&mut self, id: usize) {
+        self.nodes[id - 1] = node(NodeId(id as u64), &self.storages[id - 1], &options());
     }
 
     /// Runs all nodes and delivers all messages, until there is nothing left to do. Returns the delivered messages.
@@ -170,7 +248,7 @@ impl Cluster {
                 let to = usize::try_from(envelope.to.0).unwrap();
                 // Some members may not be running yet.
                 if let Some(node) = self.nodes.get_mut(to - 1) {
-                    node.driver.on_message(envelope).unwrap();
+                    node.driver.receive(envelope);
                 }
             }
         }
@@ -178,7 +256,7 @@ impl Cluster {
 
     fn tick(&mut self, count: u32) {
         for _ in 0..count {
-            self.nodes.iter_mut().for_each(|node| node.driver.on_tick());
+            self.nodes.iter_mut().for_each(|node| node.driver.tick(None));
             self.settle();
         }
     }
@@ -214,7 +292,7 @@ fn a_batch_ends_once_and_before_its_responses() {
     for command in ["a", "b", "c"] {
         let (batches, told) = (Arc::clone(&batches), told.clone());
         let tell = move |outcome| told.send((outcome, batches.load(Ordering::Relaxed))).unwrap();
-        cluster.node(1).propose(command.into(), Completion::<usize>::callback(tell));
+        cluster.propose(1, command).on_done(tell);
     }
     cluster.settle();
     let outcomes: Vec<_> = outcomes.try_iter().collect();
@@ -312,22 +390,13 @@ fn who_is_far_behind_is_sent_a_snapshot() {
             node.make_snapshot();
         }
     }
-    assert!(cluster.node(1).counters.snapshots_made > 2);
+    assert!(cluster.node(1).context.counters.snapshots_made > 2);
     assert!(cluster.storages[0].first_index().unwrap() > LogIndex(20));
     cluster.cut_off.clear();
     cluster.tick(5);
-    assert_eq!(cluster.node(3).counters.snapshots_restored, 1);
+    assert_eq!(cluster.node(3).context.counters.snapshots_restored, 1);
     assert_eq!(cluster.lines(3), cluster.lines(1));
     assert_eq!(cluster.lines(3).len(), 30);
-}
-
-#[test]
-fn who_has_slept_stands_for_election_once_and_then_waits_for_the_answers() {
-    let mut cluster = Cluster::new(3, &options());
-    cluster.node(2).catch_up(1_000);
-    let carried = cluster.settle();
-    let is_asked = |envelope: &&Envelope| matches!(envelope.message, Message::PreVoteRequest { .. });
-    assert_eq!(carried.iter().filter(is_asked).count(), 2);
 }
 
 #[test]
@@ -342,9 +411,9 @@ fn a_node_starts_again_from_its_snapshot() {
     let storage = cluster.storages[0].clone();
     let mut node = Member::new(Config::new(NodeId(1), 99), &storage, &options);
     let restored = node.applier.state_machine().lines.len();
-    let applied = node.driver.applied;
+    let applied = node.driver.dispatch.applied;
     assert!(restored > 0 && applied > LogIndex(3), "restored {restored} up to {applied}");
-    node.driver.campaign();
+    node.driver.raw.campaign().unwrap();
     node.run(&mut Outgoing::default());
     assert_eq!(node.applier.state_machine().lines.len(), 10);
 }
@@ -352,22 +421,20 @@ fn a_node_starts_again_from_its_snapshot() {
 #[test]
 fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() {
     let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
-    let fail: SnapshotWriter = Box::new(|_| panic!("no memory"));
+    let fail: crate::SnapshotWriter = Box::new(|_| panic!("no memory"));
     assert!(cluster.node(1).take_snapshot_task().is_none());
     for _ in 0..4 {
         cluster.propose(1, "x").on_done(drop);
         cluster.settle();
     }
-    assert!(cluster.node(1).take_snapshot_task().is_some());
-    let membership = cluster.node(1).status().core.membership;
-    let request = cluster.node(1).compaction.request(EntryId::new(1, 3), membership);
-    cluster.nodes[0].keep(SnapshotTask::new(request, fail).run());
-    assert_eq!(cluster.node(1).counters.snapshots_failed, 1);
+    let task = cluster.node(1).take_snapshot_task().unwrap();
+    cluster.nodes[0].keep(SnapshotTask { write: fail, ..task });
+    assert_eq!(cluster.node(1).context.counters.snapshots_failed, 1);
     cluster.tick(99);
     assert!(cluster.node(1).take_snapshot_task().is_none());
     cluster.tick(1);
     assert!(cluster.nodes[0].make_snapshot());
-    assert_eq!(cluster.node(1).counters.snapshots_made, 1);
+    assert_eq!(cluster.node(1).context.counters.snapshots_made, 1);
 }
 
 #[test]
@@ -407,9 +474,9 @@ fn messages_that_make_no_sense_are_counted_and_change_nothing() {
         },
     ];
     for envelope in nonsense {
-        cluster.node(1).on_message(envelope).unwrap();
+        cluster.node(1).receive(envelope);
     }
-    assert_eq!(cluster.node(1).counters.messages_rejected, 4);
+    assert_eq!(cluster.node(1).context.counters.messages_rejected, 4);
     let mut ticket = cluster.propose(1, "a");
     cluster.settle();
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));

@@ -30,9 +30,7 @@ struct Schedule {
 impl Slow {
     /// Collects the node's messages and jobs, without executing the jobs.
     fn handle_ready(&mut self, network: &mut Vec<Envelope>) {
-        let mut outgoing = Outgoing::default();
-        self.member.driver.run(&mut outgoing).unwrap();
-        network.append(&mut outgoing);
+        self.member.driver.run(network);
         self.writes.extend(self.member.driver.take_write_jobs());
         self.applies.extend(self.member.driver.take_apply_jobs());
         self.snapshot = self.snapshot.take().or(self.member.driver.take_snapshot_task());
@@ -41,20 +39,19 @@ impl Slow {
     fn write(&mut self, count: usize, network: &mut Vec<Envelope>) {
         let jobs = self.writes.drain(..count.min(self.writes.len()));
         let report = self.member.writer.run(jobs).unwrap();
-        let mut outgoing = Outgoing::default();
-        self.member.driver.on_written(report, &mut outgoing);
-        network.append(&mut outgoing);
+        self.member.driver.on_written(report);
+        network.append(&mut self.member.driver.outbox);
     }
 
     fn apply(&mut self, count: usize) {
         let jobs = self.applies.drain(..count.min(self.applies.len()));
-        let report = self.member.applier.run(jobs).unwrap();
+        let report = self.member.applier.run_all(jobs).unwrap();
         self.member.driver.on_applied(report);
     }
 
     fn make_snapshot(&mut self) {
         if let Some(task) = self.snapshot.take() {
-            self.member.driver.on_snapshot_made(task.run());
+            self.member.driver.make_snapshot(task);
         }
     }
 
@@ -75,7 +72,7 @@ impl Schedule {
             };
             let mut member = Member::new(config, &MemStorage::with_voters(voters), &options);
             // Behave as with a real disk.
-            member.driver.spares_writes = true;
+            member.driver.writes.defers_commit_writes = true;
             Slow { member, writes: VecDeque::new(), applies: VecDeque::new(), snapshot: None }
         };
         Self {
@@ -104,7 +101,7 @@ impl Schedule {
             60..75 => slow.write(count, &mut self.network),
             75..84 => slow.apply(count),
             84..86 => slow.make_snapshot(),
-            86..90 => slow.member.driver.on_tick(),
+            86..90 => slow.member.driver.tick(None),
             90..97 => self.propose(node),
             _ => self.query(node),
         }
@@ -125,19 +122,17 @@ impl Schedule {
             self.network.push(envelope.clone());
         }
         let to = usize::try_from(envelope.to.0).unwrap() - 1;
-        self.nodes[to].member.driver.on_message(envelope).unwrap();
+        self.nodes[to].member.driver.receive(envelope);
     }
 
     fn propose(&mut self, node: usize) {
-        let (completion, ticket) = Completion::ticket();
         let command = format!("command {}", self.commands.len() + self.outcomes.len());
-        self.nodes[node].member.driver.propose(command.clone().into(), completion);
+        let ticket = self.nodes[node].member.driver.submit(&command);
         self.commands.push((command, ticket));
     }
 
     fn query(&mut self, node: usize) {
-        let (completion, ticket) = Completion::ticket();
-        self.nodes[node].member.driver.query(Questions::one(()), Consistency::Linearizable, completion);
+        let ticket = self.nodes[node].member.driver.query(Consistency::Linearizable);
         self.queries.push((self.applied().count(), ticket));
     }
 
@@ -178,9 +173,9 @@ impl Schedule {
             }
             for envelope in std::mem::take(&mut self.network) {
                 let to = usize::try_from(envelope.to.0).unwrap() - 1;
-                self.nodes[to].member.driver.on_message(envelope).unwrap();
+                self.nodes[to].member.driver.receive(envelope);
             }
-            self.nodes.iter_mut().for_each(|slow| slow.member.driver.on_tick());
+            self.nodes.iter_mut().for_each(|slow| slow.member.driver.tick(None));
             self.hear();
             let first = self.nodes[0].lines();
             let agree = self.nodes.iter().all(|slow| slow.lines() == first);

@@ -4,9 +4,7 @@ use super::*;
 
 impl Cluster {
     fn query_at(&mut self, id: usize, consistency: Consistency) -> Ticket<Vec<String>> {
-        let (completion, ticket) = Completion::ticket();
-        self.node(id).query(Questions::one(()), consistency, completion);
-        ticket
+        self.node(id).query(consistency)
     }
 }
 
@@ -50,7 +48,7 @@ fn a_query_at_least_as_new_as_an_index_waits_for_that_and_no_leader() {
         |envelope| envelope.to == NodeId(3) && matches!(envelope.message, Message::AppendRequest { .. });
     cluster.propose(1, "a").on_done(drop);
     cluster.settle();
-    let index = cluster.node(1).applied;
+    let index = cluster.node(1).dispatch.applied;
     let mut here = cluster.query_at(1, Consistency::AtLeast(index));
     cluster.settle();
     assert_eq!(here.try_take(), answer(&["a"]));
@@ -79,7 +77,7 @@ fn a_leader_with_a_lease_answers_without_a_message() {
 #[test]
 fn a_lease_that_may_have_run_out_in_a_pause_is_not_trusted() {
     let (mut cluster, leader) = cluster_with_leases();
-    cluster.node(leader).expire_lease();
+    cluster.node(leader).raw.expire_lease();
     let mut lease = cluster.query_at(leader, Consistency::Lease);
     assert!(!cluster.settle().is_empty(), "the others are asked");
     assert_eq!(lease.try_take(), answer(&[]));
@@ -99,9 +97,8 @@ fn a_lease_query_on_a_follower_is_answered_by_way_of_the_leader() {
 fn where_leases_are_off_a_lease_query_asks_a_quorum() {
     let storage = MemStorage::with_voters([NodeId(1)]);
     let mut node = Member::new(Config::new(NodeId(1), 1), &storage, &options());
-    node.driver.campaign();
-    let (completion, mut ticket) = Completion::ticket();
-    node.driver.query(Questions::one(()), Consistency::Lease, completion);
+    node.driver.raw.campaign().unwrap();
+    let mut ticket = node.driver.query(Consistency::Lease);
     node.run(&mut Outgoing::default());
     assert_eq!(ticket.try_take(), answer(&[]));
 }
@@ -113,8 +110,8 @@ fn j26_read_of_an_index_that_is_just_being_applied() {
     cluster.propose(1, "a").on_done(drop);
     cluster.stalled.insert(1);
     cluster.settle();
-    let index = cluster.node(1).handed_out.index;
-    assert!(index > cluster.node(1).applied, "the state machine is still answering it");
+    let index = cluster.node(1).dispatch.last.index;
+    assert!(index > cluster.node(1).dispatch.applied, "the state machine is still answering it");
     let mut reads = [Consistency::AtLeast(index), Consistency::Linearizable]
         .map(|consistency| cluster.query_at(1, consistency));
     cluster.stalled.clear();
@@ -125,7 +122,7 @@ fn j26_read_of_an_index_that_is_just_being_applied() {
 /// Until this test was written, a read of an index that came with a snapshot had to wait for the next heartbeat.
 #[test]
 fn j26_read_of_an_index_that_a_snapshot_brings() {
-    let mut cluster = Cluster::new(3, &snapshots::short_log());
+    let mut cluster = Cluster::new(3, &compaction::short_log());
     cluster.cut_off.insert(3);
     cluster.propose_many(1);
     let index = cluster.make_snapshot(1).unwrap();
@@ -133,7 +130,7 @@ fn j26_read_of_an_index_that_a_snapshot_brings() {
     let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());
     let term = cluster.node(1).status().core.hard_state.term;
     let message = Message::SnapshotRequest { snapshot };
-    cluster.node(3).on_message(Envelope { from: NodeId(1), to: NodeId(3), term, message }).unwrap();
+    cluster.node(3).receive(Envelope { from: NodeId(1), to: NodeId(3), term, message });
     cluster.settle();
     assert_eq!(read.try_take(), answer(&["x"; 10]));
 }

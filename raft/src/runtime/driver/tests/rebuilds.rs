@@ -1,26 +1,31 @@
 //! A state that is replaced with a copy from another node.
 
-use super::{snapshots::short_log, *};
+use super::{compaction::short_log, *};
 use crate::runtime::{
     Export,
-    driver::snapshot::rebuild::{Pause, RebuildRequest},
+    driver::snapshots::rebuild::{Pause, RebuildRequest},
 };
 
 type End = Ticket<Result<(), String>>;
 
 impl Cluster {
+    fn request(&mut self, id: usize, request: RebuildRequest) {
+        let driver = self.node(id);
+        driver.snapshots.on_rebuild_request(request, &driver.dispatch);
+    }
+
     fn pause(&mut self, id: usize) -> Outcome<Pause> {
         let (completion, mut ticket) = Completion::ticket();
-        self.node(id).on_rebuild_request(RebuildRequest::pause(completion));
+        self.request(id, RebuildRequest::Pause(completion));
         ticket.try_take().unwrap()
     }
 
     /// Gives node `id` a copy that claims to be the leader's current state, and has only the line "copy".
     fn replace(&mut self, id: usize, pause: Pause) -> End {
-        let (last, membership) = (self.node(1).handed_out, self.node(1).status().core.membership);
+        let (last, membership) = (self.node(1).dispatch.last, self.node(1).status().core.membership);
         let copy = Export { last, membership, write: Box::new(|output| output.write_all(b"copy\n")) };
         let (completion, ticket) = Completion::ticket();
-        self.node(id).on_rebuild_request(RebuildRequest::replace(pause, copy, completion));
+        self.request(id, RebuildRequest::Replace(pause, Box::new(copy), completion));
         self.nodes[id - 1].make_snapshot();
         ticket
     }
@@ -106,6 +111,6 @@ fn a_node_that_is_rebuilt_refuses_to_make_a_snapshot_for_another() {
     let mut cluster = Cluster::new(3, &options());
     let _pause = cluster.pause(2).applied().unwrap();
     let (completion, mut ticket) = Completion::ticket();
-    cluster.node(2).on_rebuild_request(RebuildRequest::discard(LogIndex(1), true, completion));
+    cluster.request(2, RebuildRequest::Discard { last: LogIndex(1), is_first: true, completion });
     assert_eq!(ticket.try_take(), Some(refused(RefusalReason::Busy, None)));
 }

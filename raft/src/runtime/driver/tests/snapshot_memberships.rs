@@ -1,11 +1,7 @@
 //! Snapshots and changes of membership at the same time.
 
-use super::{
-    membership::{add_voter, text},
-    snapshots::short_log,
-    *,
-};
-use crate::{consensus::EntryKind, runtime::driver::membership::goal::MembershipGoal};
+use super::{compaction::short_log, membership::add_voter, *};
+use crate::consensus::EntryKind;
 
 /// In another library, a snapshot contained a change of membership that came after it in the log. Another leader
 /// replaced that change, but after a restart the node still used it.
@@ -21,7 +17,7 @@ fn j20_change_behind_the_snapshot_is_not_in_it() {
         entries.iter().any(|entry| entry.kind() == EntryKind::ConfChange)
     };
     for envelope in outgoing {
-        cluster.node(usize::try_from(envelope.to.0).unwrap()).on_message(envelope).unwrap();
+        cluster.node(usize::try_from(envelope.to.0).unwrap()).receive(envelope);
     }
     cluster.settle();
     assert_eq!(cluster.node(1).status().core.last_index, LogIndex(12));
@@ -32,7 +28,7 @@ fn j20_change_behind_the_snapshot_is_not_in_it() {
     let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     cluster.propose(leader, "in its place").on_done(drop);
     cluster.settle();
-    assert_eq!(change.try_take(), None);
+    assert_eq!(change.try_take(), Some(Outcome::Unknown(UnknownReason::LeadershipLost)));
     let restarted = node(NodeId(1), &cluster.storages[0], &short_log());
     assert_eq!(restarted.driver.status().core.membership.to_string(), "voters=[n1 n2 n3]");
     cluster.nodes[0] = restarted;
@@ -40,24 +36,6 @@ fn j20_change_behind_the_snapshot_is_not_in_it() {
     cluster.tick(5);
     assert_eq!(cluster.membership(1), "voters=[n1 n2 n3]");
     assert_eq!(cluster.lines(1), cluster.lines(leader));
-}
-
-/// In another library, a new voter that had caught up with a snapshot alone stayed a learner until the next write.
-#[test]
-fn j24_new_voter_catches_up_by_snapshot_alone() {
-    let mut cluster = Cluster::new(3, &Options { keep_entries: 0, ..short_log() });
-    cluster.operate(1, &MembershipGoal::AddLearner(NodeId(4))).on_done(drop);
-    cluster.settle();
-    cluster.propose_many(1);
-    let last = cluster.make_snapshot(1).unwrap();
-    assert_eq!(cluster.storages[0].first_index().unwrap(), last.next(), "nothing is left of the log");
-    assert_eq!(cluster.node(1).status().core.last_index, last);
-    // From now on, the cluster is idle, so the new voter receives only the snapshot.
-    let mut ticket = cluster.operate(1, &MembershipGoal::AddVoter(NodeId(4)));
-    cluster.join();
-    cluster.tick(5);
-    assert_eq!(cluster.node(4).counters.snapshots_restored, 1);
-    assert_eq!(text(ticket.try_take()), "voters=[n1 n2 n3 n4]");
 }
 
 /// If this node became the leader, no follower would accept a snapshot without voters from it.

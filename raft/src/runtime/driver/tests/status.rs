@@ -1,7 +1,6 @@
 //! The exact text of a node's status.
 
 use super::*;
-use crate::runtime::StopReason;
 
 fn text(cluster: &mut Cluster, node: usize) -> String {
     cluster.node(node).status().to_string()
@@ -21,10 +20,9 @@ fn the_leader_of_a_healthy_cluster_shows_how_far_each_member_is() {
         text(&mut healthy(), 1),
         "\
 n1 (leader, term 1): log up to 2, committed 2, applied 2
-  member  role    matched  behind  last heard  state
-  n1      leader        2       0           -  this node
-  n2      voter         2       0       0.0 s  replicating
-  n3      voter         2       0       0.0 s  replicating"
+  n1: leader, 0 behind, this node
+  n2: voter, 0 behind, heard 0 ms ago, replicating
+  n3: voter, 0 behind, heard 0 ms ago, replicating"
     );
 }
 
@@ -37,10 +35,9 @@ fn a_follower_shows_what_it_knows() {
         status.to_string(),
         "\
 n2 (follower, term 1): log up to 2, committed 2, applied 2
-  member  address        role    matched  behind  last heard  state
-  n1      10.0.0.1:7000  leader        -       -       0.0 s  -
-  n2      10.0.0.2:7000  voter         -       -           -  this node
-  n3      -              voter         -       -           -  -"
+  n1: leader, 10.0.0.1:7000, heard 0 ms ago
+  n2: voter, 10.0.0.2:7000, this node
+  n3: voter"
     );
 }
 
@@ -54,10 +51,9 @@ fn a_leader_names_the_member_that_is_silent() {
         text(&mut cluster, 1),
         "\
 n1 (leader, term 1): log up to 3, committed 3, applied 3
-  member  role    matched  behind  last heard  state
-  n1      leader        3       0           -  this node
-  n2      voter         3       0       0.0 s  replicating
-  n3      voter         2       1       2.0 s  silent
+  n1: leader, 0 behind, this node
+  n2: voter, 0 behind, heard 0 ms ago, replicating
+  n3: voter, 1 behind, heard 2000 ms ago, silent
   ! n3 does not answer: check that it is running, and that it and this node can reach each other"
     );
 }
@@ -66,8 +62,7 @@ n1 (leader, term 1): log up to 3, committed 3, applied 3
 fn a_new_leader_gives_members_time_to_answer() {
     let mut cluster = healthy();
     cluster.tick(100);
-    let (completion, _ticket) = Completion::ticket();
-    cluster.node(1).transfer_leader(NodeId(2), completion);
+    cluster.node(1).transfer_leader(2).on_done(drop);
     cluster.settle();
     let status = cluster.node(2).status();
     assert_eq!((status.core.role, status.silent_members), (StateRole::Leader, vec![]));

@@ -5,9 +5,7 @@ use crate::consensus::{TransferError, TransferOutcome};
 
 impl Cluster {
     fn transfer(&mut self, id: usize, to: u64) -> Ticket<()> {
-        let (completion, ticket) = Completion::ticket();
-        self.node(id).transfer_leader(NodeId(to), completion);
-        ticket
+        self.node(id).transfer_leader(to)
     }
 }
 
@@ -104,7 +102,7 @@ fn a_leader_finds_a_successor_in_every_tick_of_its_check_for_a_quorum() {
         let mut cluster = Cluster::new(3, &options());
         cluster.tick(ticks);
         // The followers have not answered the heartbeat of this tick yet.
-        cluster.node(1).on_tick();
+        cluster.node(1).tick(None);
         cluster.node(1).begin_stop();
         cluster.settle();
         assert_eq!(cluster.node(1).status().core.role, StateRole::Follower, "after {ticks} ticks");
@@ -140,7 +138,7 @@ fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
     cluster.node(1).begin_stop();
     cluster.settle();
     assert!(!cluster.node(1).may_stop(), "n5 was chosen");
-    cluster.node(1).report_down(crate::GroupId::MAIN, NodeId(5));
+    cluster.node(1).report_down(GroupId::MAIN, NodeId(5));
     cluster.settle();
     assert_eq!(cluster.node(4).status().core.role, StateRole::Leader);
     assert!(cluster.node(1).may_stop(), "not a tick has passed");

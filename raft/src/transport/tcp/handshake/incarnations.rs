@@ -45,7 +45,7 @@ impl Incarnations {
             }
             None => BTreeMap::new(),
         };
-        Ok(Self { known: Mutex::new(known), file })
+        Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute) })
     }
 
     /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation is

@@ -30,7 +30,6 @@ use crate::{
             statistics::add,
         },
     },
-    util::deferred::DeferScope,
     wire::{self, WireError},
 };
 
@@ -205,10 +204,8 @@ impl Receiver<'_> {
         let interval = self.shared.options.timeout / 2;
         let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
         let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);
-        let steps = DeferScope::new();
         loop {
             let mut frame = frames.read_next()?;
-            steps.begin(frames.has_next());
             self.count_bytes(frame.body.len());
             if let Some(group) = frame::take_group(&mut frame, Kind::Message) {
                 let envelope = self.checked(group, wire::decode(frame.body)?)?;
@@ -217,8 +214,6 @@ impl Receiver<'_> {
                 }
                 self.shared.deliver(group, envelope);
             } else if frame.kind == Kind::Ping {
-                // The answer may have to wait for the connection.
-                steps.execute();
                 frames.connection().pong(&frame.body)?;
             } else if frame.kind == Kind::ServerHeartbeat {
                 let heartbeat =
@@ -229,7 +224,6 @@ impl Receiver<'_> {
             } else {
                 return Err(FrameError::Misplaced(frame.kind).into());
             }
-            steps.end(frames.has_next());
         }
     }
 

@@ -18,7 +18,7 @@ use slog::{Logger, debug, info, o};
 use super::{
     options::TcpOptions,
     sockets::{OpenSocket, Socket, Sockets},
-    statistics::{ConnectionRefusal, Dropped, PeerCounters, PeerStatistics, add},
+    statistics::{ConnectionRefusal, Dropped, PeerCounters, add},
 };
 use crate::{
     consensus::NodeId,
@@ -211,10 +211,6 @@ impl Peer {
         self.queue.close();
         self.snapshot.close();
         self.sockets.close();
-    }
-
-    pub(super) fn statistics(&self) -> PeerStatistics {
-        self.counters.statistics(self.id, self.queue.length())
     }
 
     pub(super) fn is_connected(&self) -> bool {

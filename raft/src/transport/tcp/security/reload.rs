@@ -98,6 +98,7 @@ impl<C: Credentials> Reloadable<C> {
         if !paths.iter().all(|path| fs::is_regular_file(path)) {
             paths.clear();
         }
+        let paths = paths.iter().map(fs::absolute).collect();
         Ok(Self { paths, contents: Mutex::new(contents), ..Self::new(credentials) })
     }
 

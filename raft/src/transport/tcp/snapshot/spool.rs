@@ -52,7 +52,7 @@ impl Spools {
         if let Some(directory) = &directory {
             remove_leftovers(directory)?;
         }
-        Ok(Self { directory, next: AtomicU64::new(0) })
+        Ok(Self { directory: directory.map(crate::env::fs::absolute), next: AtomicU64::new(0) })
     }
 
     /// Creates the storage for a snapshot of `announced` bytes.

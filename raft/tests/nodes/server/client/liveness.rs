@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use parking_lot::Mutex;
-use quorate::{Group, client::Admin, runtime::ApplyOn, typed::CallError};
+use quorate::{Group, client::Admin, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -40,8 +40,7 @@ fn proxy_to(address: &str) -> Proxy {
 
 /// Starts a group whose only replica is at `address`. Its state machine does not block a thread that others need.
 fn start_group(server: &Server<Words>, name: &str, address: &str) -> Group<Words> {
-    let builder =
-        server.group(name).on([address]).configure(|config| config.node.apply_on = ApplyOn::OwnThread);
+    let builder = server.group(name).on([address]);
     builder.start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 

@@ -3,3 +3,4 @@
 pub(crate) mod cluster;
 pub(crate) mod proxy;
 pub(crate) mod recorder;
+pub(crate) mod statistics;

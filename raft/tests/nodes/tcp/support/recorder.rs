@@ -7,9 +7,10 @@ use parking_lot::Mutex;
 use quorate::{
     Entries, Entry, EntryId, Envelope, GroupId, Inbox, LogIndex, Message, NodeId, SnapshotStatus, TcpOptions,
     TcpTransport, Term, Transport as _,
-    transport::tcp::{Identity, PeerStatistics, TcpSender, TransportStatistics},
+    transport::tcp::{Identity, TcpSender},
 };
 
+use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
     support::cluster::{identity, in_memory, logger},
     wait::eventually,
@@ -109,11 +110,11 @@ impl Endpoint {
     }
 
     pub(crate) fn peer(&self, node: u64) -> PeerStatistics {
-        self.transport.statistics().peer(NodeId(node)).unwrap()
+        PeerStatistics::of(&self.transport.metrics(), NodeId(node)).unwrap()
     }
 
     pub(crate) fn statistics(&self) -> TransportStatistics {
-        self.transport.statistics().transport()
+        TransportStatistics::of(&self.transport.metrics())
     }
 
     pub(crate) fn wait_until_connected(&self, node: u64) {

@@ -1,0 +1,49 @@
+//! The time for which the applier works before it reports, and before its thread does other work.
+
+use std::time::Duration;
+
+use crate::env::Instant;
+
+/// Reading the clock would noticeably slow down calls that take less than this.
+const CHEAP_CALL: Duration = Duration::from_nanos(250);
+
+/// While calls are that cheap, the clock is read only once for this number of them.
+const CHEAP_CALLS_PER_READING: u32 = 16;
+
+/// A time slice for calls of the state machine. A call cannot be interrupted, so the last one may exceed the slice.
+pub(super) struct TimeSlice {
+    begin: Instant,
+    length: Duration,
+    /// The last reading of the clock.
+    used: Duration,
+    /// The number of calls since that reading, and the number after which the next one is due.
+    calls: (u32, u32),
+}
+
+impl TimeSlice {
+    /// Begins a slice now.
+    pub(super) fn new(length: Duration) -> Self {
+        Self { begin: Instant::now(), length, used: Duration::ZERO, calls: (0, 1) }
+    }
+
+    /// Records the end of a call.
+    pub(super) fn end_call(&mut self) {
+        let (calls, due) = (self.calls.0 + 1, self.calls.1);
+        if calls < due {
+            self.calls.0 = calls;
+            return;
+        }
+        let before = std::mem::replace(&mut self.used, self.begin.elapsed());
+        let are_cheap = self.used.saturating_sub(before) < CHEAP_CALL * calls;
+        self.calls = (0, if are_cheap { (2 * calls).min(CHEAP_CALLS_PER_READING) } else { 1 });
+    }
+
+    /// Returns whether the slice is used up. It never is before the first call, so there is always progress.
+    pub(super) fn is_over(&self) -> bool {
+        self.used > self.length
+    }
+
+    pub(super) fn used(&self) -> Duration {
+        self.used
+    }
+}

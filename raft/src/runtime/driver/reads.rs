@@ -1,0 +1,170 @@
+//! Clients that wait until the state is current enough for their queries, or for a copy of it (thesis §6.4).
+//!
+//! A linearizable read goes through three [stages](Stage), and can time out in each of them. If its read index is lost, it
+//! goes back to the first one: a read changes nothing, so it is safe to ask again.
+
+use std::collections::BTreeMap;
+
+use super::{context::Context, dispatch::Dispatch};
+use crate::{
+    consensus::{self, LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome},
+    runtime::{
+        applier::{ApplyJob, Queries},
+        request::{
+            batch::Waiter,
+            consistency::Consistency,
+            outcome::{Outcome, RefusalReason},
+        },
+    },
+};
+
+/// One or more queries that a client has made together, or its request for an [export](crate::Handle::export).
+pub(crate) struct Read {
+    /// `None` for an export.
+    pub(crate) queries: Option<Queries>,
+    pub(crate) consistency: Consistency,
+    pub(crate) waiter: Waiter,
+}
+
+#[derive(Default)]
+pub(crate) struct Reads {
+    /// Each read with the last tick in which its client still waits.
+    stages: BTreeMap<Stage, Vec<(Read, u64)>>,
+    /// Whether to ask for a read index now.
+    is_time_to_ask: bool,
+    /// The number of queries and exports in all stages.
+    waiting: usize,
+    /// The number of those whose clients the applier has.
+    pub(super) dispatched: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// The read waits until the applier was given all entries up to this index.
+    At(LogIndex),
+    /// The node has asked for a read index. Reads that have arrived together share one.
+    Asked(ReadId),
+    /// The node has yet to ask for a read index.
+    Unasked { may_use_lease: bool },
+}
+
+impl Stage {
+    const fn first(consistency: Consistency) -> Self {
+        match consistency {
+            Consistency::Linearizable => Self::Unasked { may_use_lease: false },
+            Consistency::Lease => Self::Unasked { may_use_lease: true },
+            Consistency::Sequential | Consistency::Local => Self::At(LogIndex::ZERO),
+            Consistency::AtLeast(index) => Self::At(index),
+        }
+    }
+}
+
+impl Reads {
+    /// Returns the number of queries and exports that the applier does not have yet.
+    pub(super) const fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Returns the number of queries and exports that are not answered yet.
+    pub(crate) const fn len(&self) -> usize {
+        self.waiting + self.dispatched
+    }
+
+    /// Adds a read, unless too many wait already.
+    pub(crate) fn admit(&mut self, read: Read, leader: Option<NodeId>, context: &mut Context) {
+        if self.len() >= context.options.max_pending_requests {
+            context.counters.requests_refused += 1;
+            return read.waiter.fail(Outcome::refused(RefusalReason::Busy, leader));
+        }
+        let stage = Stage::first(read.consistency);
+        self.waiting += read.waiter.count();
+        self.is_time_to_ask |= matches!(stage, Stage::Unasked { .. });
+        self.stages.entry(stage).or_default().push((read, context.now() + context.request_timeout()));
+    }
+
+    /// Asks for a read index again, because something has changed since the last attempt.
+    pub(super) fn ask_again(&mut self) {
+        self.is_time_to_ask = matches!(self.stages.last_key_value(), Some((Stage::Unasked { .. }, _)));
+    }
+
+    pub(super) const fn is_time_to_ask(&self) -> bool {
+        self.is_time_to_ask
+    }
+
+    /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was asked for.
+    pub(crate) fn ask(&mut self, raw: &mut RawNode) {
+        if !std::mem::take(&mut self.is_time_to_ask) {
+            return;
+        }
+        for may_use_lease in [true, false] {
+            let unasked = Stage::Unasked { may_use_lease };
+            if !self.stages.contains_key(&unasked) {
+                continue;
+            }
+            let lease =
+                may_use_lease.then(|| raw.read_lease()).filter(|read| *read != Err(ReadError::LeaseReadsOff));
+            // Without a leader, the reads wait until there is one or until they time out.
+            if let Ok(id) = lease.unwrap_or_else(|| raw.read_index()) {
+                self.move_all(unasked, |_| Stage::Asked(id));
+            }
+        }
+    }
+
+    /// Handles a read index, or its loss.
+    pub(crate) fn on_read(&mut self, read: consensus::Read) {
+        self.move_all(Stage::Asked(read.id), |consistency| match read.outcome {
+            ReadOutcome::At(index) => Stage::At(index),
+            ReadOutcome::Lost => Stage::first(consistency),
+        });
+    }
+
+    fn move_all(&mut self, from: Stage, to: impl FnOnce(Consistency) -> Stage) {
+        let mut reads = self.stages.remove(&from).unwrap_or_default();
+        // Reads that share a read index have the same consistency.
+        if let Some((first, _)) = reads.first() {
+            self.stages.entry(to(first.consistency)).or_default().append(&mut reads);
+        }
+    }
+
+    /// Gives the applier the reads whose entries are in its earlier jobs.
+    ///
+    /// While the node `awaits_restore` of a snapshot from the leader, the snapshot's membership is already active, but the state
+    /// machine does not have its state yet. An export would be inconsistent, so it waits for that too.
+    pub(crate) fn dispatch(&mut self, dispatch: &mut Dispatch, raw: &RawNode, awaits_restore: bool) {
+        let last = dispatch.last;
+        while let Some(stage) =
+            self.stages.first_entry().filter(|stage| *stage.key() <= Stage::At(last.index))
+        {
+            for (read, deadline) in stage.remove() {
+                if read.queries.is_none() && awaits_restore {
+                    self.stages.entry(Stage::At(last.index.next())).or_default().push((read, deadline));
+                    continue;
+                }
+                let Read { queries, waiter, .. } = read;
+                (self.waiting, self.dispatched) =
+                    (self.waiting - waiter.count(), self.dispatched + waiter.count());
+                dispatch.jobs.push(match queries {
+                    Some(queries) => ApplyJob::Answer(queries, waiter),
+                    None => ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter },
+                });
+            }
+        }
+    }
+
+    /// Refuses the reads whose deadline has passed.
+    pub(super) fn on_tick(&mut self, leader: Option<NodeId>, now: u64) {
+        self.stages.retain(|_, reads| {
+            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
+                self.waiting -= read.waiter.count();
+                read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
+            }
+            !reads.is_empty()
+        });
+        debug_assert_eq!(
+            self.waiting,
+            self.stages.values().flatten().map(|(read, _)| read.waiter.count()).sum::<usize>(),
+            "`waiting` counts the reads of all stages"
+        );
+        self.ask_again();
+    }
+}

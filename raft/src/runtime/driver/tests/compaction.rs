@@ -1,0 +1,228 @@
+//! Snapshots, and events while they are being made.
+
+use super::*;
+use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
+
+/// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower still needs
+/// it.
+pub(super) fn short_log() -> Options {
+    Options { compact_after_bytes: 100, keep_entries: 2, catch_up_log_bytes: 0, ..options() }
+}
+
+impl Cluster {
+    pub(super) fn propose_many(&mut self, id: usize) {
+        (0..10).for_each(|_| self.propose(id, "x").on_done(drop));
+        self.settle();
+    }
+
+    /// Makes a snapshot on a node if one is due, and returns the last index that it contains.
+    pub(super) fn make_snapshot(&mut self, id: usize) -> Option<LogIndex> {
+        if !self.nodes[id - 1].make_snapshot() {
+            return None;
+        }
+        let snapshot = self.storages[id - 1].snapshot().unwrap();
+        snapshot.map(|snapshot| snapshot.last.index)
+    }
+}
+
+/// In another library, a snapshot that became due while another one was being made was forgotten, and the log kept
+/// growing.
+#[test]
+fn d9_snapshot_comes_due_while_another_is_made() {
+    let mut cluster = Cluster::new(3, &short_log());
+    cluster.propose_many(1);
+    let first = cluster.node(1).take_snapshot_task().unwrap();
+    cluster.propose_many(1);
+    assert!(cluster.node(1).take_snapshot_task().is_none(), "one at a time");
+    cluster.nodes[0].keep(first);
+    // This needs no further command.
+    cluster.tick(1);
+    assert_eq!(cluster.make_snapshot(1), Some(LogIndex(21)));
+}
+
+/// In another library, a client waited for a command that its leader had not committed, and that was then covered by a
+/// later leader's snapshot. The client waited for ever, or the node crashed.
+#[test]
+fn d10_snapshot_passes_over_the_command_of_a_deposed_leader() {
+    let mut cluster = Cluster::new(3, &short_log());
+    cluster.cut_off.insert(1);
+    let mut below = cluster.propose(1, "lost");
+    cluster.tick(25);
+    let leader = (2..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
+    cluster.propose_many(leader);
+    assert!(cluster.make_snapshot(leader).is_some());
+    assert_eq!(below.try_take(), None);
+    cluster.cut_off.clear();
+    cluster.tick(5);
+    assert_eq!(cluster.node(1).context.counters.snapshots_restored, 1);
+    assert_eq!(below.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
+    assert_eq!(cluster.lines(1), cluster.lines(leader));
+}
+
+/// A command of about 100 bytes, so that a snapshot is not much smaller than the log that it replaces.
+const LONG: &str =
+    "a command of some length, such as a client might send, and then some words so that it is one hundred!";
+
+fn is_snapshot(envelope: &Envelope) -> bool {
+    matches!(envelope.message, Message::SnapshotRequest { .. })
+}
+
+impl Cluster {
+    /// Applies `count` commands on node 1, which makes each snapshot that becomes due. Time passes, and the snapshot
+    /// for node 3 makes progress.
+    fn write_while_a_snapshot_travels(&mut self, count: u32) {
+        for _ in 0..count {
+            self.propose(1, LONG).on_done(drop);
+            self.settle();
+            self.make_snapshot(1);
+            self.node(1).raw.report_snapshot(NodeId(3), SnapshotStatus::InProgress);
+            self.tick(1);
+        }
+    }
+
+    /// Returns a cluster in which node 1 is sending a snapshot to node 3, which is far behind, and that snapshot. From
+    /// now on, node 1 keeps up to `catch_up_log_bytes` of its log for followers.
+    fn with_a_snapshot_on_its_way(catch_up_log_bytes: u64) -> (Self, Arc<Snapshot>) {
+        let options = Options { compact_after_bytes: 1000, ..short_log() };
+        let mut cluster = Self::new(3, &options);
+        cluster.cut_off.insert(3);
+        cluster.write_while_a_snapshot_travels(100);
+        cluster.node(1).context.options.catch_up_log_bytes = catch_up_log_bytes;
+        cluster.cut_off.clear();
+        cluster.is_lost = is_snapshot;
+        cluster.tick(3);
+        let status = cluster.node(1).status().core;
+        let (_, progress) = status.progress.iter().find(|(node, _)| *node == NodeId(3)).unwrap();
+        (cluster, Arc::clone(progress.snapshot.as_ref().unwrap()))
+    }
+
+    /// Returns the index of the last entry in the snapshot that is being sent to node 3.
+    fn snapshot_under_way(&mut self) -> Option<LogIndex> {
+        let status = self.node(1).status().core;
+        let (_, progress) = status.progress.iter().find(|(node, _)| *node == NodeId(3)).unwrap();
+        matches!(progress.state, ProgressState::Snapshot).then(|| progress.covered())
+    }
+
+    /// Delivers the snapshot. From now on, no messages are lost.
+    fn deliver(&mut self, snapshot: &Snapshot) {
+        let (from, to, term) = (NodeId(1), NodeId(3), self.node(1).status().core.hard_state.term);
+        let message = Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()) };
+        self.is_lost = |_| false;
+        self.node(3).receive(Envelope { from, to, term, message });
+        self.node(1).raw.report_snapshot(to, SnapshotStatus::Finish);
+        self.tick(5);
+    }
+
+    fn restored(&mut self) -> u64 {
+        self.node(3).context.counters.snapshots_restored
+    }
+}
+
+/// In another library, the log was compacted while a large snapshot was being sent. The follower then needed another
+/// snapshot, again and again.
+#[test]
+fn a_follower_goes_on_from_a_snapshot_that_was_on_its_way_for_long() {
+    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
+    let made = cluster.node(1).context.counters.snapshots_made;
+    // This is more than ten election timeouts.
+    cluster.write_while_a_snapshot_travels(110);
+    assert!(
+        cluster.node(1).context.counters.snapshots_made > made + 5,
+        "the leader makes newer ones meanwhile"
+    );
+    assert_eq!(cluster.snapshot_under_way(), Some(snapshot.last.index), "which do not take its place");
+    cluster.deliver(&snapshot);
+    assert_eq!(cluster.lines(3), cluster.lines(1));
+    assert_eq!(cluster.restored(), 1, "the entries after it are still in the log");
+    // No follower needs these entries any more.
+    cluster.write_while_a_snapshot_travels(30);
+    let first = cluster.storages[0].first_index().unwrap();
+    assert!(first > LogIndex(200), "the log is cut again, and begins at {first}");
+}
+
+#[test]
+fn a_snapshot_that_was_lost_is_sent_again_and_not_a_newer_one() {
+    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
+    cluster.write_while_a_snapshot_travels(50);
+    cluster.node(1).raw.report_snapshot(NodeId(3), SnapshotStatus::Failure);
+    assert_eq!(cluster.snapshot_under_way(), None);
+    cluster.tick(3);
+    let again = cluster.snapshot_under_way();
+    assert_eq!(again, Some(snapshot.last.index), "a newer one would start from its first byte");
+}
+
+#[test]
+fn a_follower_that_is_too_slow_does_not_fill_the_disk_and_is_sent_the_next_snapshot() {
+    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(5000);
+    let last = snapshot.last.index;
+    cluster.write_while_a_snapshot_travels(100);
+    let first = cluster.storages[0].first_index().unwrap();
+    assert!(first > last.next(), "the log begins at {first}, after {last}");
+    assert_eq!(cluster.snapshot_under_way(), Some(last), "it is better than none");
+    cluster.deliver(&snapshot);
+    assert_eq!(cluster.lines(3), cluster.lines(1));
+    assert_eq!(cluster.restored(), 2);
+}
+
+/// In another library, a follower that needed long to install a snapshot was sent the next one, because the leader had
+/// timed out or had compacted its log again meanwhile.
+#[test]
+fn j19_slow_restore_under_steady_writes() {
+    let mut cluster = Cluster::new(3, &short_log());
+    cluster.cut_off.insert(3);
+    cluster.propose_many(1);
+    assert!(cluster.make_snapshot(1).is_some());
+    cluster.cut_off.clear();
+    cluster.stalled.insert(3);
+    // This is longer than the leader waits for a snapshot, and longer than it keeps its log.
+    let ticks = 20 * Config::new(NodeId(1), 1).election_ticks;
+    let (mut snapshots_sent, mut cuts) = (0, 0);
+    for _ in 0..ticks {
+        cluster.propose(1, "x").on_done(drop);
+        cluster.nodes.iter_mut().for_each(|node| node.driver.tick(None));
+        let carried = cluster.settle();
+        let is_snapshot = |message: &&Envelope| matches!(message.message, Message::SnapshotRequest { .. });
+        snapshots_sent += carried.iter().filter(is_snapshot).count();
+        cuts += usize::from(cluster.make_snapshot(1).is_some());
+    }
+    assert!(cuts > 10, "the log was cut {cuts} times");
+    assert_eq!((snapshots_sent, cluster.lines(3).len()), (1, 0), "n3 is still at work on the first");
+    cluster.stalled.clear();
+    cluster.settle();
+    assert_eq!(cluster.lines(3), cluster.lines(1));
+}
+
+impl Cluster {
+    /// Applies commands until node 1 compacts its log. Returns how much room its storage may then spend on kept entries.
+    fn retention_bytes(&mut self) -> u64 {
+        let task = loop {
+            self.propose(1, LONG).on_done(drop);
+            self.settle();
+            if let Some(task) = self.node(1).take_snapshot_task() {
+                break task;
+            }
+        };
+        let Member { driver, writer, .. } = &mut self.nodes[0];
+        driver.make_snapshot(task);
+        let jobs: Vec<_> = driver.take_write_jobs();
+        let Some(&WriteJob::Compact { retention_bytes, .. }) = jobs.last() else { panic!("no compaction") };
+        driver.on_written(writer.run(jobs).unwrap());
+        retention_bytes
+    }
+}
+
+#[test]
+fn the_storage_retains_kept_entries_only_for_a_follower_that_catches_up() {
+    const LIMIT: u64 = 1 << 20;
+    let (mut receiving, _) = Cluster::with_a_snapshot_on_its_way(LIMIT);
+    assert_eq!(receiving.retention_bytes(), LIMIT);
+
+    let options = Options { keep_entries: 1000, catch_up_log_bytes: LIMIT, ..short_log() };
+    let mut cluster = Cluster::new(3, &options);
+    assert_eq!(cluster.retention_bytes(), 0);
+    cluster.cut_off.insert(3);
+    assert_eq!(cluster.retention_bytes(), 0, "it is only a little behind");
+    assert_eq!(cluster.retention_bytes(), LIMIT, "it has not reached the previous snapshot");
+    cluster.node(1).raw.report_unreachable(NodeId(3));
+    assert_eq!(cluster.retention_bytes(), 0, "it is down");
+}

@@ -1,0 +1,74 @@
+//! When the leader sends commit notices, if no append carries the commit index.
+
+use super::*;
+
+impl Bench {
+    /// Creates node 1 of three, which is the leader and has nothing left to send.
+    fn leading() -> Self {
+        let mut bench = Self::new(3);
+        while bench.status().core.role != StateRole::Leader {
+            bench.pass(TICK);
+            bench.iterate();
+            bench.answer();
+        }
+        bench.settle();
+        bench
+    }
+
+    /// Iterates without letting time pass, until there is nothing left to send.
+    fn settle(&mut self) {
+        for _ in 0..5 {
+            self.iterate();
+            self.answer();
+        }
+        self.sent.0.lock().clear();
+    }
+
+    /// Commits a command, and answers its client.
+    fn commit(&mut self) {
+        self.propose(1);
+        self.iterate();
+        self.answer();
+        self.iterate();
+    }
+}
+
+#[test]
+fn a_commit_is_told_when_there_is_nothing_else_to_do() {
+    let mut bench = Bench::leading();
+    bench.commit();
+    assert_eq!(bench.sent.count("commit_notice"), 0, "the next command may be on its way");
+    bench.pass(Duration::from_millis(1));
+    bench.run();
+    assert_eq!(bench.sent.count("commit_notice"), 1, "n3 has acknowledged nothing");
+}
+
+#[test]
+fn a_follower_with_a_query_is_told_of_the_commit_at_once() {
+    let mut bench = Bench::leading();
+    bench.commit();
+    let (term, message) = (bench.status().core.hard_state.term, Message::ReadIndex { token: "a".into() });
+    let envelope = Envelope { from: NodeId(2), to: NodeId(1), term, message };
+    bench.handle.deliver(envelope);
+    bench.iterate();
+    assert_eq!(bench.sent.count("commit_notice"), 1);
+}
+
+#[test]
+fn an_append_tells_of_the_commit_before_it() {
+    let mut bench = Bench::leading();
+    bench.commit();
+    bench.propose(1);
+    bench.iterate();
+    bench.iterate();
+    assert_eq!(bench.sent.count("commit_notice"), 0);
+}
+
+#[test]
+fn who_stops_has_told_all_that_it_knew() {
+    let mut bench = Bench::leading();
+    bench.commit();
+    bench.stop();
+    bench.iterate();
+    assert_eq!(bench.sent.count("commit_notice"), 1);
+}

@@ -1,0 +1,104 @@
+//! Runs the failure detector of a server: sends its server heartbeats, and passes on those that arrive.
+
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use crate::{
+    consensus::NodeId,
+    env::{
+        channel::{Receiver, RecvTimeoutError, Sender, bounded},
+        thread,
+    },
+    runtime::{
+        clock::{Clock as _, SystemClock},
+        event::{Control, LoopSender},
+        quiesce::{
+            FailureDetector, QuiesceSignal,
+            registry::{Registry, SignalSink},
+        },
+    },
+    transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+};
+
+/// Watches other servers for the nodes of this one. The thread ends when this is dropped.
+pub(crate) struct HeartbeatThread {
+    registry: Arc<Registry<LoopSender>>,
+    clock: SystemClock,
+    /// Closed when this is dropped, which ends the thread.
+    _alive: Sender<Infallible>,
+}
+
+impl HeartbeatThread {
+    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers that this
+    /// reaches, one in every `interval`. A server is considered dead after `timeout` without a server heartbeat.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    pub(crate) fn start(
+        transport: Option<&impl HeartbeatTransport>,
+        clock: SystemClock,
+        interval: Duration,
+        timeout: Duration,
+    ) -> io::Result<Arc<Self>> {
+        let (alive, end) = bounded(0);
+        let detector =
+            FailureDetector::new(transport.map_or(0, HeartbeatTransport::boot_id), timeout, clock.now());
+        let heartbeat_thread = Arc::new(Self { registry: Registry::new(detector), clock, _alive: alive });
+        let (own, transport) = (Arc::downgrade(&heartbeat_thread), transport.cloned());
+        if let Some(transport) = &transport {
+            transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
+        }
+        let run = move || run(&own, transport.as_ref(), interval, &end);
+        thread::Builder::new().name("quorate-heartbeat".to_owned()).spawn(run)?;
+        Ok(heartbeat_thread)
+    }
+
+    /// Returns the place where nodes register.
+    pub(crate) fn registry(&self) -> &Arc<Registry<LoopSender>> {
+        &self.registry
+    }
+
+    /// Wakes the nodes whose time has come, and sends the next server heartbeats.
+    fn turn(&self, transport: Option<&impl HeartbeatTransport>) {
+        let now = self.clock.now();
+        let heartbeats = self.registry.change(|detector, calls| detector.turn(now, calls));
+        if let Some(transport) = transport {
+            heartbeats
+                .into_iter()
+                .for_each(|(server, heartbeat)| transport.send_server_heartbeat(server, heartbeat));
+        }
+    }
+}
+
+impl SignalSink for LoopSender {
+    fn call(&self, call: QuiesceSignal) {
+        self.control(Control::Quiesce(call));
+    }
+}
+
+/// Takes a turn in every interval, until the heartbeat thread is dropped.
+fn run(
+    heartbeat_thread: &Weak<HeartbeatThread>,
+    transport: Option<&impl HeartbeatTransport>,
+    interval: Duration,
+    end: &Receiver<Infallible>,
+) {
+    while let Err(RecvTimeoutError::Timeout) = end.recv_timeout(interval) {
+        let Some(heartbeat_thread) = heartbeat_thread.upgrade() else { return };
+        heartbeat_thread.turn(transport);
+    }
+}
+
+impl HeartbeatInbox for Weak<HeartbeatThread> {
+    fn receive(&self, from: NodeId, heartbeat: ServerHeartbeat) {
+        let Some(heartbeat_thread) = self.upgrade() else { return };
+        let now = heartbeat_thread.clock.now();
+        heartbeat_thread
+            .registry
+            .change(|detector, calls| detector.on_server_heartbeat(from, &heartbeat, now, calls));
+    }
+}

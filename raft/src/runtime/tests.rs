@@ -1,0 +1,110 @@
+//! What the tests of the runtime share: a state machine, clients, and ways to execute jobs at once.
+
+use std::{
+    io::{self, Read},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    Completion, StopReason, Ticket,
+    applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
+    job_queue::JobQueue,
+    request::batch::Waiter,
+    writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
+};
+use crate::{
+    consensus::{LogIndex, SnapshotWriter, StorageWriter},
+    state_machine::{RestoreError, StateMachine, UnknownCommand},
+};
+
+/// A list of lines, one for each command. It does not know the command `newer`. The command `epoch 5` begins epoch 5.
+/// Its snapshot consists of the lines, each with a line feed.
+#[derive(Default)]
+pub(super) struct Journal {
+    pub(super) lines: Vec<String>,
+    pub(super) batches: Arc<AtomicUsize>,
+}
+
+impl StateMachine for Journal {
+    /// The number of lines, including the new one.
+    type Response = usize;
+    type Query = ();
+    type Answer = Vec<String>;
+
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+        self.lines.push(String::from_utf8_lossy(command).into_owned());
+        self.lines.len()
+    }
+
+    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
+        if &**command == b"newer" { Err(UnknownCommand::new("it is of a newer version")) } else { Ok(()) }
+    }
+
+    fn end_batch(&mut self) {
+        self.batches.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn query(&self, (): ()) -> Vec<String> {
+        self.lines.clone()
+    }
+
+    fn epoch(&self) -> u64 {
+        let epochs = self.lines.iter().filter_map(|line| line.strip_prefix("epoch ")?.parse().ok());
+        epochs.max().unwrap_or_default()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let lines = self.lines.clone();
+        Box::new(move |output| lines.iter().try_for_each(|line| writeln!(output, "{line}")))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        self.lines = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
+        Ok(())
+    }
+}
+
+/// Returns the waiter of a client with one request, and its ticket.
+pub(super) fn one<T: Send + 'static>() -> (Waiter, Ticket<T>) {
+    let (completion, ticket) = Completion::ticket();
+    (Waiter::new(1, |outcome| completion.fill(outcome.map(|mut all| all.remove(0)))), ticket)
+}
+
+/// Returns the waiter of a client that has made `count` requests together, and its ticket.
+pub(super) fn many<T: Send + 'static>(count: usize) -> (Waiter, Ticket<Vec<T>>) {
+    let (completion, ticket) = Completion::ticket();
+    (Waiter::new(count, |outcome| completion.fill(outcome)), ticket)
+}
+
+pub(super) fn queue_of<J>(jobs: impl IntoIterator<Item = J>) -> JobQueue<J> {
+    let queue = JobQueue::new();
+    let _is_due = queue.push(&mut jobs.into_iter().collect());
+    queue
+}
+
+impl<S: StateMachine> Applier<S> {
+    /// Executes all `jobs`.
+    pub(crate) fn run_all(
+        &mut self,
+        jobs: impl IntoIterator<Item = ApplyJob>,
+    ) -> Result<ApplyReport, StopReason> {
+        self.run(&queue_of(jobs), Duration::MAX)
+    }
+}
+
+impl<W: StorageWriter> Writer<W> {
+    /// Executes all `jobs`, and makes them durable.
+    pub(crate) fn run(
+        &mut self,
+        jobs: impl IntoIterator<Item = WriteJob>,
+    ) -> Result<WriteReport, StopReason> {
+        self.stage(jobs.into_iter().collect());
+        self.sync()
+    }
+}

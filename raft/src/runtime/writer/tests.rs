@@ -1,0 +1,157 @@
+//! Group commit, and storages that fail.
+
+use std::{io, sync::Arc};
+
+use parking_lot::Mutex;
+
+use super::*;
+use crate::consensus::{
+    EntryId, HardState, MemStorage, Membership, NodeId, Snapshot, SnapshotSaver, StorageError, Term,
+};
+
+/// Records its calls. Its sync may fail.
+#[derive(Clone)]
+struct Disk {
+    calls: Arc<Mutex<Vec<&'static str>>>,
+    how_it_ends: fn() -> Result<(), StorageError>,
+    /// The number of `Ready`s for which there is room.
+    disk_full: Arc<Mutex<usize>>,
+}
+
+impl Disk {
+    fn new(how_it_ends: fn() -> Result<(), StorageError>) -> Self {
+        Self { calls: Arc::default(), how_it_ends, disk_full: Arc::new(Mutex::new(usize::MAX)) }
+    }
+
+    fn with_room_for(readys: usize) -> Self {
+        Self { disk_full: Arc::new(Mutex::new(readys)), ..Self::new(|| Ok(())) }
+    }
+
+    fn calls(&self) -> Vec<&'static str> {
+        std::mem::take(&mut *self.calls.lock())
+    }
+}
+
+impl StorageWriter for Disk {
+    type Reader = MemStorage;
+
+    fn reader(&self) -> MemStorage {
+        MemStorage::with_voters([NodeId(1)])
+    }
+
+    fn stage(&mut self, _ready: &Ready) -> Result<(), StorageError> {
+        let mut disk_full = self.disk_full.lock();
+        if *disk_full == 0 {
+            self.calls.lock().push("refuse");
+            return Err(StorageError::Full(io::ErrorKind::StorageFull.into()));
+        }
+        *disk_full -= 1;
+        self.calls.lock().push("stage");
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.calls.lock().push("sync");
+        (self.how_it_ends)()
+    }
+
+    fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
+        self.reader().snapshot_saver()
+    }
+
+    fn compact(&mut self, _snapshot: Snapshot, _keep: u64) -> Result<(), StorageError> {
+        self.calls.lock().push("compact");
+        Err(StorageError::SnapshotTemporarilyUnavailable)
+    }
+}
+
+fn write(number: u64, must_sync: bool) -> WriteJob {
+    let hard_state = HardState { term: Term(number), ..HardState::default() };
+    WriteJob::Write(Box::new(Ready { number, must_sync, hard_state: Some(hard_state), ..Ready::default() }))
+}
+
+fn compact() -> WriteJob {
+    let membership = Membership::of_voters([NodeId(1)]);
+    let snapshot = Snapshot { last: EntryId::new(1, 1), membership, data: "".into() };
+    WriteJob::Compact { snapshot: Box::new(snapshot), keep: 0, retention_bytes: 0 }
+}
+
+#[test]
+fn all_jobs_of_a_turn_are_made_durable_at_once() {
+    let disk = Disk::new(|| Ok(()));
+    let mut writer = Writer::new(disk.clone());
+    let report = writer.run([write(1, true), write(2, false), write(3, true)]).unwrap();
+    assert_eq!(disk.calls(), ["stage", "stage", "stage", "sync"]);
+    assert_eq!((report.number, report.readys, report.syncs), (3, 3, 1));
+}
+
+#[test]
+fn what_need_not_be_durable_costs_no_sync() {
+    let disk = Disk::new(|| Ok(()));
+    let report = Writer::new(disk.clone()).run([write(1, false)]).unwrap();
+    assert_eq!((disk.calls(), report.syncs), (vec!["stage"], 0));
+}
+
+#[test]
+fn what_need_not_be_durable_hides_no_earlier_write_that_must_be() {
+    let disk = Disk::new(|| Ok(()));
+    let report = Writer::new(disk.clone()).run([write(1, true), write(2, false)]).unwrap();
+    assert_eq!((disk.calls(), report.syncs), (vec!["stage", "stage", "sync"], 1));
+}
+
+#[test]
+fn the_log_is_cut_after_what_was_written_before_is_durable() {
+    let disk = Disk::new(|| Ok(()));
+    let report = Writer::new(disk.clone()).run([write(1, true), compact(), write(2, true)]).unwrap();
+    assert_eq!(disk.calls(), ["stage", "sync", "compact", "stage", "sync"]);
+    assert!(matches!(report.compacted, Some(Err(_))), "a failed compaction does not stop the writer");
+}
+
+/// In another program, a failed sync was tried again and succeeded, although the kernel had already dropped the data.
+#[test]
+fn a_storage_that_has_failed_is_never_touched_again() {
+    let full = || Err(StorageError::Io(io::Error::other("no space left")));
+    for (how_it_ends, part) in
+        [(full as fn() -> _, "storage failed"), (|| panic!("on fire"), "storage panicked")]
+    {
+        let disk = Disk::new(how_it_ends);
+        let mut writer = Writer::new(disk.clone());
+        for _ in 0..3 {
+            let reason = writer.run([write(1, true), write(2, true)]).unwrap_err();
+            assert!(reason.to_string().contains(part), "{reason}");
+        }
+        assert_eq!(disk.calls(), ["stage", "stage", "sync"]);
+    }
+}
+
+#[test]
+fn what_does_not_fit_waits_in_its_order_and_is_not_reported() {
+    let disk = Disk::with_room_for(1);
+    let mut writer = Writer::new(disk.clone());
+    let report = writer.run([write(1, true), write(2, true), write(3, true)]).unwrap();
+    assert_eq!((report.number, report.readys, report.shortage.is_some()), (1, 1, true));
+    assert_eq!(disk.calls(), ["stage", "refuse", "sync"]);
+
+    let report = writer.run([write(4, true)]).unwrap();
+    assert_eq!((report.readys, report.shortage.is_some()), (0, true));
+    assert_eq!(disk.calls(), [""; 0], "it is tried only when somebody asks");
+
+    *disk.disk_full.lock() = 2;
+    let report = writer.run([WriteJob::ReclaimSpace, write(5, true)]).unwrap();
+    assert_eq!((report.number, report.readys, report.shortage.is_some()), (3, 2, true));
+    *disk.disk_full.lock() = usize::MAX;
+    let report = writer.run([WriteJob::ReclaimSpace]).unwrap();
+    assert_eq!((report.number, report.readys, report.shortage.is_some()), (5, 2, false));
+}
+
+/// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make room.
+#[test]
+fn a_snapshot_does_not_wait_for_what_does_not_fit() {
+    let disk = Disk::with_room_for(0);
+    let mut writer = Writer::new(disk.clone());
+    let report = writer.run([write(1, true), compact()]).unwrap();
+    assert_eq!(disk.calls(), ["refuse", "compact"]);
+    assert!(report.compacted.is_some() && report.readys == 0);
+    writer.run([compact()]).unwrap();
+    assert_eq!(disk.calls(), ["compact"]);
+}
