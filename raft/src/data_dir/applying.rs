@@ -26,11 +26,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    env::{is_out_of_descriptors, sync::Mutex},
+    env::sync::Mutex,
     group::GroupId,
     metadata::{Call, codec},
     storage::{FileSystem, OpenMode},
-    util::atomic_file,
+    util::{atomic_file, resource_errors::is_damage},
 };
 
 /// The size of a record: a checksum, the length of the value, and the encoded group, index and mark, followed by zeros.
@@ -83,7 +83,7 @@ pub(crate) struct AbortTracker {
 impl Applying {
     pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         let bytes = atomic_file::read(&*files, &path).unwrap_or_else(|error| {
-            if !is_out_of_descriptors(&error) {
+            if is_damage(&error) {
                 // A page that cannot be read cannot be written in parts either, so only a new file can hold marks.
                 let _removed = files.remove(&path);
             }

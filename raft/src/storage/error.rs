@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::{NodeId, StorageError},
     group::GroupId,
-    util::resource_errors::is_shortage,
+    util::resource_errors::{is_damage, is_shortage},
 };
 
 /// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a write.
@@ -116,7 +116,7 @@ impl OpenError {
     /// segments have the version of this program, so a snapshot with another one is damaged too.
     pub(crate) fn is_damage(&self) -> bool {
         if let Self::Io { source, .. } = self {
-            !is_shortage(source) && source.kind() != io::ErrorKind::PermissionDenied
+            is_damage(source)
         } else {
             matches!(self, Self::Damaged(_) | Self::Version { .. })
         }

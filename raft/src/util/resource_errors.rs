@@ -19,6 +19,11 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
     is_full || lacks_descriptor(error)
 }
 
+/// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    !is_shortage(error) && error.kind() != ErrorKind::PermissionDenied
+}
+
 /// Returns whether a call failed because the process or the system has no free file descriptor.
 pub(crate) fn lacks_descriptor(error: &io::Error) -> bool {
     // `ErrorKind` has no name for this, so an error that adds the file's name has it only as its source.
