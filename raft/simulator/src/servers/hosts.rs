@@ -603,9 +603,9 @@ impl Hosts {
     pub(super) fn replica_hosts(&self, group: usize) -> Vec<usize> {
         let servers = self.statuses().find_map(|status| Some(status.group(group)?.servers.clone()));
         let has_replica = |at: &usize| {
+            let host = &self.all[*at];
             group == 0
-                || self.all[*at].options.is_learner
-                || servers.iter().flatten().any(|it| *it == self.all[*at].address())
+                || servers.as_ref().is_some_and(|it| host.options.is_learner || it.contains(&host.address()))
         };
         self.wanted().into_iter().filter(has_replica).collect()
     }

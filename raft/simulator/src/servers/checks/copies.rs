@@ -87,7 +87,12 @@ impl Copies {
 
     fn can_repair(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return true };
-        let sources = || self.replicas(group).filter(|(at, _)| *at == owner || !self.removed.contains(at));
+        // Before a server discards its last write, it waits for the voters, but not for a read replica that is down.
+        let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
+        let is_last_write = own.is_some_and(|own| own.unconfirmed.contains(&id.index));
+        let is_asked =
+            |at: &usize| !self.removed.contains(at) && (!is_last_write || self.voters.contains(at));
+        let sources = || self.replicas(group).filter(|(at, _)| *at == owner || is_asked(at));
         let intact = sources().filter(|(_, replica)| !replica.is_snapshot_damaged);
         let snapshot = intact.map(|(_, replica)| replica.snapshot.index).max().unwrap_or_default();
         let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
