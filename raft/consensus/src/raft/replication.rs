@@ -174,7 +174,7 @@ impl Raft {
         // this log. That is no reason to remove anything.
         if common.index < last_new {
             let new = if common == previous { entries } else { entries.slice(common.index.next(), last_new) };
-            self.forwards.appended(self.id, &new);
+            self.forwards.appended(self.id, &new, self.now, self.config.election_ticks);
             if self.has_lost_entries() {
                 self.finish_repair(new.last_id().unwrap_or_default().term, &new);
             }

@@ -73,11 +73,12 @@ impl PendingForwards {
         ForwardId { origin, sequence }
     }
 
-    /// Looks for this node's own proposals among entries that came from the leader.
+    /// Looks for this node's own proposals among entries that came from the leader. While these keep arriving, later ones do
+    /// not time out: they are probably in the leader's log, and their clients' retries would only make its backlog longer.
     #[inline]
-    pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries) {
+    pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries, now: Tick, election_ticks: u32) {
         if let Some(forwarded) = self.forwarded.as_mut().filter(|forwarded| !forwarded.waiting.is_empty()) {
-            forwarded.match_own_entries(own, entries);
+            forwarded.match_own_entries(own, entries, now + election_ticks.saturating_mul(Self::TIMEOUT));
         }
     }
 
@@ -140,12 +141,17 @@ impl PendingForwards {
 }
 
 impl SentForwards {
-    fn match_own_entries(&mut self, own: NodeId, entries: &Entries) {
+    fn match_own_entries(&mut self, own: NodeId, entries: &Entries, end: Tick) {
+        let mut latest = None;
         for entry in entries.iter().filter(|entry| !entry.context().is_empty()) {
-            match ForwardId::from_context(entry.context()) {
-                Some(id) if id.origin == own => self.end(id.sequence, ForwardOutcome::Appended(entry.id)),
-                Some(_) | None => {}
+            if let Some(id) = ForwardId::from_context(entry.context()).filter(|id| id.origin == own) {
+                self.end(id.sequence, ForwardOutcome::Appended(entry.id));
+                latest = Some(id.sequence);
             }
+        }
+        if let Some(latest) = latest {
+            let later = self.waiting.iter_mut().rev().take_while(|(sequence, _)| *sequence > latest);
+            later.for_each(|(_, last)| *last = end);
         }
     }
 
@@ -267,6 +273,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::EntryId;
 
     fn of_boot(boot: u64, count: u64) -> ForwardId {
         ForwardId { origin: NodeId(3), sequence: (boot << BOOT_SHIFT) + count }
@@ -296,6 +303,25 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_proposal_does_not_time_out_while_earlier_ones_arrive() {
+        let (own, at, mut pending) =
+            (NodeId(3), |ticks: u32| Tick::default() + ticks, PendingForwards::of_boot(1));
+        let [lost, slow, last] =
+            [(); 3].map(|()| pending.begin(own, Proposal::command("x".into()), at(0), 10));
+        let id = EntryId::new(1, 1);
+        let entry = pending.take_unsent().remove(1).into_entry(id);
+        pending.appended(own, &Entries::try_from(alloc::vec![entry]).unwrap(), at(15), 10);
+        let ended = [35, 36].map(|now| {
+            let mut ended = Vec::new();
+            pending.tick(at(now));
+            pending.take_ended(&mut ended);
+            ended.into_iter().map(|forward| (forward.id, forward.outcome)).collect::<Vec<_>>()
+        });
+        assert_eq!(ended[0], [(slow, ForwardOutcome::Appended(id)), (lost, ForwardOutcome::Unknown)]);
+        assert_eq!(ended[1], [(last, ForwardOutcome::Unknown)]);
     }
 
     #[test]
