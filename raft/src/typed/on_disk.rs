@@ -4,7 +4,13 @@ mod journal;
 mod machine;
 mod snapshot;
 
-use std::{error::Error, io::Read, path::Path, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -14,7 +20,7 @@ pub use self::{
 };
 use super::Digest;
 use super::state::State;
-use crate::state_machine::Commit;
+use crate::{runtime::wait_for_descriptor, state_machine::Commit};
 
 /// Any error of a database. The operator `?` converts other errors into it.
 pub type DatabaseError = Box<dyn Error + Send + Sync>;
@@ -233,8 +239,14 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
     /// all files of the state, and no other files. The library deletes its contents when the replica leaves this
     /// server, or receives a new state from another server. To [verify a backup](OnDiskStateMachine::VERIFY_BACKUPS), it opens a
     /// second state in another directory, while the first one is in use.
+    ///
+    /// If `open` fails while the server is running, because the process has no free file descriptor, it is called again later.
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
-        Self { open: Arc::new(move |directory| open(directory).map_err(Into::into)) }
+        let open = move |directory: &Path| {
+            let as_io = |error: DatabaseError| error.downcast().map_or_else(io::Error::other, |error| *error);
+            Ok(wait_for_descriptor(|| open(directory).map_err(|error| as_io(error.into())))?)
+        };
+        Self { open: Arc::new(open) }
     }
 
     /// Opens the state without a server, for the simulator.
