@@ -197,6 +197,12 @@ fn undo_damage(hosts: &mut Hosts, at: usize, reason: &str) {
 
 /// Waits until no entry or snapshot is damaged. All servers must be running, without faults.
 pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
+    // A server may have been killed between rewriting a record and syncing it. Its next run finds no damage, and the kernel
+    // writes the page.
+    for (at, _) in cluster.repairs.damaged.iter().filter(|(_, item)| *item == Item::Copy) {
+        let disk = cluster.hosts[*at].machine.disk();
+        disk.damaged_files().iter().for_each(|path| _ = disk.write_back(path));
+    }
     cluster.repairs.check_copies(&mut cluster.hosts);
     cluster.expect(|cluster| {
         let damaged = cluster.repairs.damaged.first();

@@ -16,6 +16,9 @@ pub(super) const EFFECT: &str = "effect of an operation";
 /// The time in which the statuses of the servers must show such an effect.
 const VISIBLE_AFTER: Duration = STATUS_INTERVAL.saturating_mul(5);
 
+/// Without pre-vote, a server that was cut off has a high term. It learns that it was demoted only after an election.
+const DISRUPTION: Duration = Duration::from_secs(3);
+
 impl Operators {
     pub(super) fn on_done(&mut self, hosts: &mut Hosts, job: &Job) {
         match job.goal {
@@ -40,7 +43,9 @@ impl Operators {
             _ => {}
         }
         if job.undisturbed_since.is_some_and(|since| since >= hosts.last_action) {
-            self.expectation = Some((job.goal.clone(), job.group, self.context.now() + VISIBLE_AFTER));
+            let may_disrupt = matches!(job.goal, Goal::Demote(_)) && !self.context.plan.nodes.pre_vote;
+            let at = self.context.now() + if may_disrupt { DISRUPTION } else { Duration::ZERO };
+            self.expectation = Some((job.goal.clone(), job.group, self.context.now(), at + VISIBLE_AFTER));
         }
     }
 
@@ -69,8 +74,8 @@ impl Operators {
 
     /// Checks that the servers show the effect of the last operation, unless an action has disturbed them since.
     pub(super) fn check_expectation(&mut self, hosts: &Hosts) {
-        let Some((goal, group, deadline)) = self.expectation.take() else { return };
-        if hosts.last_action + VISIBLE_AFTER >= deadline {
+        let Some((goal, group, done, deadline)) = self.expectation.take() else { return };
+        if hosts.last_action >= done {
             return;
         }
         let has_replica = |at: usize| {
@@ -94,7 +99,7 @@ impl Operators {
                 format!("{goal:?} was reported as done, but the servers do not show it"),
             );
         } else if !is_visible {
-            self.expectation = Some((goal, group, deadline));
+            self.expectation = Some((goal, group, done, deadline));
         }
     }
 }

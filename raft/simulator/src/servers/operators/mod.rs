@@ -42,8 +42,8 @@ pub(super) struct Operators {
     /// The machine on which each `Admin` runs. It never fails.
     pub(super) machine: Machine,
     jobs: Vec<Job>,
-    /// An operation that was done while nothing else happened, and the time by which its effect must be visible.
-    pub(super) expectation: Option<(Goal, usize, Duration)>,
+    /// An operation that was done while nothing else happened, when it was done, and by when its effect must be visible.
+    pub(super) expectation: Option<(Goal, usize, Duration, Duration)>,
     pub(super) backups: Vec<Backup>,
     /// How many attempts the library has refused.
     pub(super) refusals: u64,
