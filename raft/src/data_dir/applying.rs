@@ -216,6 +216,14 @@ mod tests {
     }
 
     #[test]
+    fn a_file_that_cannot_be_read_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        // A link to a directory can be opened, but neither read nor written.
+        std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap();
+        assert_eq!([Some(7); 4].map(|ends_at| run(directory.path(), ends_at))[3], Some(7));
+    }
+
+    #[test]
     fn a_call_is_refused_after_it_has_ended_three_replays_and_is_tried_again_at_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
         let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));

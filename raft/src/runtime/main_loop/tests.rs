@@ -8,14 +8,16 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    consensus::{Config, LogIndex, MemStorage, Message, NodeId, StateRole, Term},
+    consensus::{Config, EntryId, LogIndex, MemStorage, Message, NodeId, StateRole, Term},
     env::channel::unbounded,
     health::Conditions,
     runtime::{
-        Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+        Completion, Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+        applier::ApplyJob,
         applier_pool::ApplyTask,
         clock::{SystemClock, Ticker},
         commit_notices::CommitNotices,
+        driver::snapshots::rebuild::RebuildRequest,
         event::LoopSender,
         quiesce::node::Quiescence,
         running_node::{SnapshotThreads, Writing},
@@ -274,6 +276,47 @@ fn commands_of_one_iteration_go_through_the_log_as_one_batch() {
     let after = bench.status().counters;
     assert_eq!(after.entries_applied - before.entries_applied, LIMIT as u64);
     assert!(after.readys - before.readys <= 2, "one to write, one to apply");
+}
+
+#[test]
+fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
+    let mut bench = Bench::new(1);
+    let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: vec![0xff].into() };
+    bench.node_mut().driver.dispatch.jobs.push(restore);
+    let mut query = bench.handle.query_at((), Consistency::Local);
+    bench.iterate();
+    assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+}
+
+#[test]
+fn a_node_is_congested_while_committed_entries_wait_for_room_in_the_applier() {
+    let mut bench = Bench::with_config(1, Config { max_applying_bytes: 1, ..Config::new(NodeId(1), 1) });
+    bench.handle.campaign();
+    bench.run();
+    let is_congested_after = [1, 0, 1, 0, 0].map(|commands| {
+        bench.propose(commands);
+        bench.pass(TICK);
+        // The applier does not run.
+        let (first, begin) = (bench.main_loop.events.try_recv().ok(), bench.main_loop.clock.now());
+        bench.main_loop.iterate(first, begin);
+        bench.node().driver.is_congested()
+    });
+    assert_eq!(is_congested_after, [false, false, false, false, true]);
+}
+
+#[test]
+fn a_node_applies_nothing_while_it_is_rebuilt() {
+    let mut bench = Bench::new(1);
+    bench.handle.campaign();
+    bench.run();
+    let ((completion, mut pause), driver) = (Completion::ticket(), &mut bench.node_mut().driver);
+    driver.snapshots.on_rebuild_request(RebuildRequest::Pause(completion), &driver.dispatch);
+    let (pause, mut command) = (pause.try_take().unwrap().applied().unwrap(), bench.handle.propose("x"));
+    bench.run();
+    assert_eq!(command.try_take(), None);
+    drop(pause);
+    bench.run_at(TICK);
+    assert_eq!(command.try_take(), Some(Outcome::Applied(1)));
 }
 
 #[test]

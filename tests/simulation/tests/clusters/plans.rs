@@ -32,18 +32,14 @@ macro_rules! stored {
 }
 
 stored! {
-    /// A page of the file `applying` could not be read, and so no mark could be written. A command that aborts the process was
-    /// never found, and the server crashed again and again.
-    abort_with_an_unreadable_file_of_marks,
     /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
     /// addresses, because a server began to look for its peers after its repair.
     damaged_server_misses_new_addresses,
-    /// With a low `max_applying_bytes`, the backlog of greedy clients was in the log and not with the applier. So the server
-    /// noticed no congestion.
-    held_back_entries_are_congestion,
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
     /// quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,
+    /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it, and so differed.
+    recovered_state_has_a_lost_entry,
     /// A repair waited for the answer of a server that was replaced.
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.

@@ -37,6 +37,7 @@ impl Bench {
 fn a_commit_is_told_when_there_is_nothing_else_to_do() {
     let mut bench = Bench::leading();
     bench.commit();
+    bench.run();
     assert_eq!(bench.sent.count("commit_notice"), 0, "the next command may be on its way");
     bench.pass(Duration::from_millis(1));
     bench.run();

@@ -2,15 +2,18 @@
 
 mod servers;
 
+use std::time::Duration;
+
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use self::servers::{ELECTION_TICKS, Servers};
+use super::Quiescence;
 use crate::{
-    consensus::{Config, NodeId, StateRole},
-    runtime::request::{
-        consistency::Consistency,
-        outcome::{Outcome, RefusalReason},
+    consensus::{Config, MemStorage, NodeId, StateRole},
+    runtime::{
+        Consistency, Options, Outcome, RefusalReason,
+        main_loop::tests::{Bench, TICK},
     },
 };
 
@@ -98,6 +101,34 @@ fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
         servers.until("it catches up", has_all);
         servers.until_quiesced();
     }
+}
+
+#[test]
+fn a_follower_that_stands_while_it_catches_up_on_ticks_waits_a_whole_timeout_for_the_votes() {
+    let open = || {
+        let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
+        let options = Options { tick: TICK, ..Options::default() };
+        Bench::open(Config::new(NodeId(1), 1), &options, storage, Duration::ZERO)
+    };
+    let ticks_until_it_stands = |bench: &mut Bench| {
+        let driver = &mut bench.node_mut().driver;
+        driver.handle_ready().unwrap();
+        driver.outbox.clear();
+        (1..100).find(|_| {
+            driver.raw.tick();
+            driver.handle_ready().unwrap();
+            !driver.outbox.is_empty()
+        })
+    };
+    let (mut awake, mut woken) = (open(), open());
+    let (first, second) = (ticks_until_it_stands(&mut awake).unwrap(), ticks_until_it_stands(&mut awake));
+
+    // It has the same timeouts, and quiesces one tick before the first.
+    let driver = &mut woken.node_mut().driver;
+    (1..first).for_each(|_| driver.raw.tick());
+    let mut quiescence = Quiescence { quiesced_since: Some((Duration::ZERO, 0)), ..Quiescence::default() };
+    quiescence.catch_up(driver, 1_000 * TICK);
+    assert_eq!(ticks_until_it_stands(&mut woken), second);
 }
 
 #[test]
