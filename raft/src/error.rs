@@ -20,7 +20,7 @@ const TAKE_OVER: &str = "If every group has a leader without this server, move i
 #[non_exhaustive]
 pub enum ServerError {
     /// The directory cannot be used.
-    #[error("cannot use the directory {}: {source}; check that the disk has free space, and that this process may write there", path.display())]
+    #[error("cannot use the directory {}: {source}; check that the disk works and has free space, and that this process may write there", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,

@@ -98,6 +98,10 @@ impl Observer {
         let before = checker.nodes.insert((host, self.group), node).filter(|_| !matches!(call, Call::Added));
         let group = checker.groups.entry(self.group).or_default();
         let Some(before) = before else {
+            if node.last != EntryId::ZERO && !group.disks.contains_key(&(host, node.id)) {
+                // An old copy of a directory cannot know of later votes, and may stand for election before anybody tells it.
+                group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
+            }
             if checker.damaged.contains(&host) {
                 group.disks.remove(&(host, node.id));
             }

@@ -138,6 +138,8 @@ impl Operators {
                 repairs.may_wait()
             }
             _ if exit.is_explained_by_disk(&text, host, self.context.is_on_disk()) => true,
+            // If no part of a small file can be read, the server cannot tell a bad page from a disk that fails for a while.
+            Exit::NotStarted(ServerError::Directory { .. }) => self.on_damaged(hosts, at),
             Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(hosts, at),
             _ => false,
         };
