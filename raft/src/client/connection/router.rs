@@ -171,9 +171,10 @@ impl Router {
         let (router, source, again) = (Arc::clone(self), Arc::clone(&connection), request.clone());
         let on_outcome = move |outcome: Outcome<Response>| {
             let mut state = router.state.lock();
-            // The request may have been moved to another server meanwhile.
-            let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
+            // The request may have been moved to another server meanwhile. Its response still shows that this one works.
+            // Otherwise later requests, which wait behind it, would be moved too, again and again.
             state.record(&source, &outcome);
+            let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
             drop(state);
             if let Outcome::Applied(Response::Refused { redirect: Some(address), .. }) = &outcome {
                 router.probe(address, Probe::AtOnce);
