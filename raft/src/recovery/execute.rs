@@ -102,13 +102,8 @@ impl Plan {
     }
 
     /// Returns the replica whose state on disk is copied.
-    ///
-    /// A state that may contain lost entries is copied only if there is nothing else. New servers then get a copy of it too.
-    /// With a real snapshot, they would restore that and apply the log, and so reach another state.
     fn replica_with_state(&self, choice: &Choice) -> Option<&GroupDataReport> {
-        let is_usable = choice.log.snapshot.is_marker || choice.end <= choice.last.index;
-        let held = self.reports[choice.log.snapshot_from].groups.get(&choice.group);
-        held.filter(|held| held.has_state && is_usable)
+        self.reports[choice.log.snapshot_from].groups.get(&choice.group).filter(|held| held.has_state)
     }
 
     /// Returns the ids of the no-op entries that take the place of the lost ones.

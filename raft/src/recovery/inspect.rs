@@ -74,8 +74,6 @@ pub(super) struct UsableSnapshot {
     /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
     /// leader of a group begins with a no-op entry.
     pub(super) is_initial: bool,
-    /// Whether it is only a checkpoint marker.
-    pub(super) is_marker: bool,
     /// `None` if the log no longer knows it.
     pub(super) membership: Option<Membership>,
     /// Only in the main group, and not in its initial state.
@@ -199,9 +197,7 @@ impl GroupDataReport {
                     .get_or_insert(format!("its state in the directory `states/{state}` is incomplete"));
             }
             if !is_marker || report.has_state {
-                report
-                    .snapshots
-                    .push(UsableSnapshot::of(group, &snapshot, is_marker).map_err(StorageError::Io)?);
+                report.snapshots.push(UsableSnapshot::of(group, &snapshot).map_err(StorageError::Io)?);
             }
         }
         Ok(report)
@@ -234,7 +230,6 @@ impl GroupDataReport {
                 index: 1,
                 term,
                 is_initial: true,
-                is_marker: false,
                 membership,
                 metadata: None,
             });
@@ -291,7 +286,7 @@ impl GroupDataReport {
 }
 
 impl UsableSnapshot {
-    fn of(group: GroupId, snapshot: &Snapshot, is_marker: bool) -> io::Result<Self> {
+    fn of(group: GroupId, snapshot: &Snapshot) -> io::Result<Self> {
         let metadata = (group == GroupId::MAIN).then(|| {
             let mut contents = match open_checkpoint_marker(&snapshot.data)? {
                 Some(checkpoint_marker) => checkpoint_marker,
@@ -302,7 +297,7 @@ impl UsableSnapshot {
         let EntryId { index, term } = snapshot.last;
         let membership = Some(snapshot.membership.clone());
         let metadata = metadata.transpose()?.flatten();
-        Ok(Self { index: index.0, term: term.0, is_initial: false, is_marker, membership, metadata })
+        Ok(Self { index: index.0, term: term.0, is_initial: false, membership, metadata })
     }
 
     pub(super) const fn last(&self) -> EntryId {

@@ -18,14 +18,7 @@ const ORDERS: GroupId = GroupId(1);
 
 fn snapshot(term: u64, index: u64) -> UsableSnapshot {
     let membership = Some(Membership::of_voters([1, 2, 3].map(NodeId)));
-    UsableSnapshot {
-        index,
-        term,
-        is_initial: index == 1,
-        is_marker: false,
-        membership,
-        metadata: Some(example(3, "orders").1),
-    }
+    UsableSnapshot { index, term, is_initial: index == 1, membership, metadata: Some(example(3, "orders").1) }
 }
 
 /// Returns a log from entry 1 on. `terms` contains each term with the index of its last entry.

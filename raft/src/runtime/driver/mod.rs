@@ -99,7 +99,9 @@ impl Driver {
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let contains = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
-        let (seed, streaming) = (config.seed, StreamingStorage::new(storage.reader()));
+        let superseded = (contains.index > snapshot_index).then_some(snapshot_index);
+        let (seed, streaming) =
+            (config.seed, StreamingStorage { superseded, ..StreamingStorage::new(storage.reader()) });
         let copies = streaming.copies.clone();
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
         let index = raw.status().applied;

@@ -73,11 +73,14 @@ impl StreamedSnapshots {
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,
+    /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a disaster recovery,
+    /// the log may lack entries that the state contains, so a follower that applied the log would reach another state.
+    pub(crate) superseded: Option<LogIndex>,
 }
 
 impl<S> StreamingStorage<S> {
     pub(crate) fn new(storage: S) -> Self {
-        Self { storage, copies: StreamedSnapshots::default() }
+        Self { storage, copies: StreamedSnapshots::default(), superseded: None }
     }
 }
 
@@ -111,7 +114,9 @@ impl<S: Storage> Storage for StreamingStorage<S> {
             }
         });
         let kept = match stored {
-            Ok((Some(marker), true)) => marker.last.index,
+            Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
+                stored.last.index
+            }
             Ok((stored, _)) => return Ok(stored),
             Err(StorageError::Damaged(last)) => last,
             Err(error) => return Err(error),
