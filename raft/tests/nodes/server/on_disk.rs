@@ -163,11 +163,11 @@ fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
     drop(server);
     data_dirs::damage_entry(&old, "damaged");
     Plan::of(vec![inspect(&old).unwrap()]).unwrap().accept_loss().execute(&new, |_, _| ()).unwrap();
-    let server = start(server_in(&new, "127.0.0.1:0"));
+    let [first, second] = free_addresses();
+    let server = start(server_in(&new, &first));
     assert_eq!(server.call(add("word")).unwrap(), 3, "the state was synced when the server stopped");
     assert_eq!(server.addresses().len(), 1);
-    let address = server.addresses().into_iter().next().unwrap().1;
-    let joined = start(server_in(&data.path().join("joined"), "127.0.0.1:0").join(&address));
+    let joined = start(server_in(&data.path().join("joined"), &second).join(&first));
     assert_eq!(joined.read(count).unwrap(), 3, "a new server gets the state, and not the log");
 }
 
