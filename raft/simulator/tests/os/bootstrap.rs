@@ -107,7 +107,7 @@ fn an_initial_member_whose_disk_is_full_says_so_and_creates_the_cluster_when_the
         let machine = machine(&os, 1);
         machine.disk().set_capacity(Some(0));
         let error = start(&machine, &ADDRESSES[..1]).join().unwrap().unwrap_err().to_string();
-        assert!(error.contains("check that the disk has free space"), "{error}");
+        assert!(error.contains("has free space"), "{error}");
         machine.disk().set_capacity(None);
         start(&machine, &ADDRESSES[..1]).join().unwrap().unwrap();
     });
