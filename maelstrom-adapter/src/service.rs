@@ -261,7 +261,8 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
         });
     }
 
-    /// Returns whether the request has waited in vain since `begin`, has had no effect, and has the time to wait again.
+    /// Returns whether to repeat a request that began at `begin`. It must have been refused after waiting for a leader, and
+    /// its client must have enough time left for another such wait.
     fn tries_again<T>(&self, outcome: &Outcome<T>, begin: Instant) -> bool {
         matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader)
             && begin.elapsed() > self.leader_timeout / 2

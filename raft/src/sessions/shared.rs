@@ -123,8 +123,7 @@ impl<R: StoredResponse> Shared<R> {
 
     /// Sends a command of any kind, once.
     pub(super) fn send(&self, command: &SessionCommand) -> Ticket<SessionResponse<R>> {
-        // Do not hold the lock during the call. This thread may run the node's main loop, and in it callbacks that
-        // redirect the session.
+        // Do not hold the lock during the call, because the route checks the command with code of the user.
         let route = Arc::clone(&self.route.read());
         route.propose(command.encode())
     }

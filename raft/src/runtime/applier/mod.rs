@@ -278,7 +278,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn complete_current<T: Send + 'static>(&self, outcomes: impl IntoIterator<Item = Outcome<T>>) -> WakeUp {
-        // Release the lock before the client is told, because a callback may take long.
+        // Release the lock before the client gets its outcome, because a callback may take long.
         let waiter = self.waiters.lock().current.take();
         waiter.map_or(WakeUp::NOOP, |waiter| waiter.complete(outcomes))
     }
@@ -395,7 +395,7 @@ impl<S: StateMachine> Applier<S> {
         self.commit()?;
         report.batches += 1;
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
-        // Release the lock before the clients are told, because a callback may take long.
+        // Release the lock before the clients get their outcomes, because a callback may take long.
         let waiters = self.waiters.lock().take_commands(last);
         let (mut outcomes, mut wakes) = (std::mem::take(&mut self.outcomes).into_iter(), Vec::new());
         for (first, waiter) in waiters {

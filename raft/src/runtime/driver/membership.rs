@@ -40,8 +40,8 @@ enum Stage {
     /// The joint configuration of the change is active. The leader leaves it by itself.
     Leaving,
     /// The membership is active since the entry at `index`. The `Ready` with this number must be durable too, because a node
-    /// that was removed may be shut down as soon as the client is told. If this node then forgot the change in a crash, it
-    /// would still count on the removed node.
+    /// that was removed may be shut down as soon as the client has its response. If this node then forgot the change in a
+    /// crash, it would still count on the removed node.
     Active { membership: Membership, index: LogIndex, ready: u64 },
 }
 

@@ -11,7 +11,7 @@ use crate::env::sync::Mutex;
 /// A client that waits for the outcomes of a batch, or of a part of it.
 ///
 /// The type of the responses is erased, so that one main loop can serve nodes with different state machines. If a waiter
-/// is dropped, its client is told that the node has stopped.
+/// is dropped, its client gets the outcome that the node has stopped.
 pub(crate) struct Waiter {
     batch: Arc<dyn AnyBatch>,
     /// The positions in the batch that this waiter stands for, and that have no outcome yet.
