@@ -54,7 +54,7 @@ mod shared;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
-mod thread_role;
+pub(crate) mod thread_role;
 mod validate;
 mod writer;
 mod writer_thread;

@@ -5,12 +5,14 @@ use std::{
     fs,
     io::{self, Cursor},
     path::PathBuf,
+    sync::atomic::{AtomicU32, Ordering},
 };
 
 use super::*;
 use crate::{
     consensus::{LogIndex, NodeId},
     group::GroupId,
+    runtime::thread_role::{THREAD_ROLE, ThreadRole},
     state_machine::StateMachine as _,
     storage::LocalFileSystem,
     typed::{MachineOf as _, States},
@@ -194,4 +196,21 @@ fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
         let error = machine.restore(&mut &snapshot[..]).unwrap_err().to_string();
         assert!(error.contains("is not the name of a file") && !outside.exists(), "{name:?}: {error}");
     }
+}
+
+#[test]
+#[cfg(unix)]
+fn a_running_server_opens_a_state_again_that_has_found_no_descriptor() {
+    const TOO_MANY_OPEN_FILES: i32 = 24;
+    let directory = tempfile::tempdir().unwrap();
+    let failures = AtomicU32::new(2);
+    let state = OnDisk::new(move |directory: &Path| {
+        match failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) {
+            Ok(_) => Err(io::Error::from_raw_os_error(TOO_MANY_OPEN_FILES).into()),
+            Err(_) => Lines::open(directory),
+        }
+    });
+    assert!(state.open(directory.path()).is_err(), "a start does not wait");
+    THREAD_ROLE.set(ThreadRole::Applier(0));
+    assert!(state.open(directory.path()).is_ok());
 }

@@ -85,11 +85,17 @@ impl Copies {
         self.logs.iter().filter_map(move |(at, log)| Some((*at, log.groups.get(&group)?)))
     }
 
+    /// Returns whether the log of `owner` says that a crash may have torn this item.
+    pub(in crate::servers) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
+        let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return false };
+        let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
+        own.is_some_and(|own| own.unconfirmed.contains(&id.index))
+    }
+
     fn can_repair(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return true };
         // Before a server discards its last write, it waits for the voters, but not for a read replica that is down.
-        let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
-        let is_last_write = own.is_some_and(|own| own.unconfirmed.contains(&id.index));
+        let is_last_write = self.is_unconfirmed(owner, item);
         let is_asked =
             |at: &usize| !self.removed.contains(at) && (!is_last_write || self.voters.contains(at));
         let sources = || self.replicas(group).filter(|(at, _)| *at == owner || is_asked(at));

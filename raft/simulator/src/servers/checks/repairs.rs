@@ -132,9 +132,13 @@ impl Repairs {
         }
         self.check_at = (!damaged.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
         self.damaged = damaged;
-        // The entries of a torn write are lost without any damage, and the servers must cope with that.
+        // The entries of a torn write are lost without any damage, and the servers must cope with that. They cannot if the damage
+        // has destroyed the placeholder which says that the write was torn.
         if !lost.is_empty() {
-            for (at, item) in lost.difference(&self.copies_on(hosts, undamaged).lost()) {
+            let intact = self.copies_on(hosts, undamaged);
+            let mut torn = intact.lost();
+            torn.retain(|(at, item)| copies.is_unconfirmed(*at, *item) || !intact.is_unconfirmed(*at, *item));
+            for (at, item) in lost.difference(&torn) {
                 undo_damage(hosts, *at, &format!("no server has {item:?} intact"));
             }
         }

@@ -67,8 +67,9 @@ pub(in crate::servers) struct Caller {
     pub(super) given: usize,
     /// The greatest position that a reply has shown to this handle, except for local reads.
     pub(super) seen: Arc<Mutex<u64>>,
-    /// Set by the first reply. From then on, the handle stays with the group that has given it.
-    pub(super) has_reply: Arc<OnceLock<()>>,
+    /// Set by the first reply, from which on the handle stays with the group that has given it. Also set by a local read,
+    /// because a removed group may still answer that after the caller has given up.
+    pub(super) may_have_reply: Arc<OnceLock<()>>,
     pub(super) timeout: Duration,
 }
 
@@ -199,6 +200,9 @@ impl Caller {
             latest: self.context.lock().groups[self.group].history.latest,
         };
         self.trace(None, || describe(self.group, &request, None));
+        if matches!(request, Request::Query(Consistency::Local, _)) {
+            self.may_have_reply.get_or_init(|| ());
+        }
         let result = self.handle.send(request.clone(), self.timeout);
         let is_command = matches!(request, Request::Call(_));
         let outcome = match &result {
@@ -212,7 +216,7 @@ impl Caller {
         });
         let checked = match &result {
             Ok(view) => {
-                self.has_reply.get_or_init(|| ());
+                self.may_have_reply.get_or_init(|| ());
                 self.on_reply(&request, &before, view)
             }
             Err(error) => {

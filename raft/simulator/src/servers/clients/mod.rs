@@ -313,7 +313,7 @@ impl Client {
         // An old server may have shown the client a group that the restored cluster never had. And a server that was cut off
         // may have served a local read from a group that was removed.
         let is_lost = |caller: &Caller| {
-            (is_restored || caller.has_reply.get().is_some())
+            (is_restored || caller.may_have_reply.get().is_some())
                 && caller.handle.id().is_some_and(|id| Some(id) < latest_id)
         };
         let is_outdated = |caller: &Caller| caller.incarnation != incarnation || is_lost(caller);
@@ -334,7 +334,7 @@ impl Client {
                 client,
                 given,
                 seen: Arc::default(),
-                has_reply: Arc::default(),
+                may_have_reply: Arc::default(),
                 timeout,
             };
             self.callers.insert(group, caller);

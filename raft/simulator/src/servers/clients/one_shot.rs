@@ -104,7 +104,7 @@ impl Clients {
                 client,
                 given,
                 seen: Arc::default(),
-                has_reply: Arc::default(),
+                may_have_reply: Arc::default(),
                 timeout,
             };
             run(&caller).map(|view| TimeSample { time: view.time, sent, answered: caller.context.now() })
