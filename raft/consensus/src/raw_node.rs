@@ -405,10 +405,11 @@ impl RawNode {
         if !ready.must_sync && self.raft.outbox.waits_for(ready.number) {
             self.raft.outbox.drop_repeated(ready.number);
         }
-        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, and reads that
-        // needed its entries. If any are left, another Ready follows.
-        self.may_have_ready =
-            self.raft.reads.release(self.raft.log.applying()) || self.raft.log.has_applicable();
+        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, reads that needed
+        // its entries, and what follows from the membership of a restored snapshot. If any are left, another Ready follows.
+        self.may_have_ready = self.raft.reads.release(self.raft.log.applying())
+            || self.raft.log.has_applicable()
+            || ready.restore.is_some();
         if has_conf_change {
             self.apply_conf_changes(&mut ready);
         }

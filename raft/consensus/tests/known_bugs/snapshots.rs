@@ -412,3 +412,29 @@ fn entries_that_were_compacted_before_they_were_applied_are_restored_from_storag
     assert_eq!((applied, node.membership()), (vec![EntryId::new(1, 4)], &membership));
     assert_eq!(node.status().last_index, LogIndex(5), "it keeps what it has acknowledged");
 }
+
+/// The membership of that snapshot takes effect, so a leader appends an entry after it has sent its messages.
+#[test]
+fn a_leader_that_is_restored_from_storage_has_another_ready() {
+    let mut storage = MemStorage::with_voters((1..=3).map(NodeId));
+    let hard_state = Some(HardState { term: Term(1), ..HardState::default() });
+    storage.append(&log_of(&[1, 1, 1])).unwrap();
+    storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
+    let config = Config { pre_vote: false, ..Config::new(NodeId(1), 1) };
+    let mut node = RawNode::new(config, storage.clone(), discard_logger()).unwrap();
+    let handle_ready = |node: &mut RawNode| {
+        let ready = node.ready().unwrap();
+        storage.clone().write(&ready).unwrap();
+        node.advance(ready);
+    };
+    node.campaign().unwrap();
+    handle_ready(&mut node);
+    node.step(envelope(2, 1, 2, Message::VoteResponse { granted: true, committed: None })).unwrap();
+    handle_ready(&mut node);
+    let (last, membership) = (EntryId::new(1, 2), Membership::of_voters((1..=3).map(NodeId)));
+    storage.compact(Snapshot { last, membership, data: Bytes::new().into() }, 0).unwrap();
+
+    node.step(envelope(2, 1, 2, Message::AppendAccepted { matched: LogIndex(4) })).unwrap();
+    assert!(node.ready().unwrap().restore.is_some());
+    assert!(node.has_ready());
+}
