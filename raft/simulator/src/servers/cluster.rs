@@ -235,6 +235,8 @@ impl ServerCluster {
         statuses.iter().find_map(|(at, status)| {
             let trouble = if status.leader.is_none() {
                 "no leader".to_owned()
+            } else if status.is_full {
+                "a full disk".to_owned()
             } else if status.is_changing {
                 "a change of the membership that has not ended".to_owned()
             } else if status.addresses != members || status.voters != voters || status.learners != learners {

@@ -77,6 +77,8 @@ pub(super) struct Status {
     pub(super) learners: BTreeSet<NodeId>,
     /// Whether a replica on this server has a vote.
     pub(super) has_vote: bool,
+    /// Whether a replica on this server takes its disk for full. It looks for room only from time to time.
+    pub(super) is_full: bool,
     /// Whether the main group has other learners than these, or two sets of voters.
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
@@ -257,6 +259,10 @@ impl Program {
                 voters: members.voters.nodes().collect(),
                 learners,
                 has_vote: has_vote(&groups),
+                is_full: groups
+                    .values()
+                    .filter_map(|(_, handle)| handle.status())
+                    .any(|it| it.is_storage_full),
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
