@@ -21,12 +21,16 @@ pub(crate) struct Checker {
     /// The running nodes, by machine and group.
     nodes: BTreeMap<(usize, GroupId), View>,
     damaged: BTreeSet<usize>,
+    /// The machines that have an old copy of their directory.
+    restored: BTreeSet<usize>,
 }
 
 impl Checker {
     /// Records that a machine has got another disk, about which nothing is known.
-    pub(crate) fn on_disk_replaced(&mut self, host: usize) {
+    pub(crate) fn on_disk_replaced(&mut self, host: usize, is_old_copy: bool) {
         self.damaged.remove(&host);
+        self.restored.remove(&host);
+        self.restored.extend(is_old_copy.then_some(host));
         self.groups.values_mut().for_each(|group| group.disks.retain(|(at, _), _| *at != host));
     }
 
@@ -98,7 +102,7 @@ impl Observer {
         let before = checker.nodes.insert((host, self.group), node).filter(|_| !matches!(call, Call::Added));
         let group = checker.groups.entry(self.group).or_default();
         let Some(before) = before else {
-            if node.last != EntryId::ZERO && !group.disks.contains_key(&(host, node.id)) {
+            if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
                 // An old copy of a directory cannot know of later votes, and may stand for election before anybody tells it.
                 group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
             }

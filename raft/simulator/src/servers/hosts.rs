@@ -375,7 +375,7 @@ impl Hosts {
         disk.set_capacity(None);
         disk.withhold_descriptors(false);
         host.machine.replace_disk(disk);
-        self.context.lock().checker.on_disk_replaced(at);
+        self.context.lock().checker.on_disk_replaced(at, directory == Directory::Restored);
         (host.directory, host.is_established) = (directory, false);
         self.is_reconfiguring = true;
     }
