@@ -26,8 +26,8 @@ PERMANENT_REASONS = {2: "too large", 3: "unknown command", 12: "group removed", 
 STATE_MACHINE_FAILED = 14
 
 SESSION_TIMEOUT_MS = 600_000
-# The client has only one command in flight.
-WINDOW = 1
+# The client has only one command or read in flight, so its batches have one too.
+WINDOW = BATCH = 1
 
 
 class InDoubt(Error):
@@ -51,8 +51,9 @@ class Client:
 
     def query(self, command):
         """Returns the reply to a read-only command. The read is linearizable."""
-        request = numbers(READ, QUERY) + with_length(encode(command)) + numbers(LINEARIZABLE, IN_FOREGROUND)
+        request = numbers(READ, BATCH, QUERY) + with_length(encode(command)) + numbers(LINEARIZABLE, IN_FOREGROUND)
         response = self._request(request, READ_RESULT, time.monotonic() + self.timeout)
+        response.number()  # the number of results
         if (result := response.number()) != READ_VALUE:
             raise Error(f"the read has failed with result {result}")
         return decode(response.bytes())
@@ -127,6 +128,9 @@ class Client:
             self._connect(deadline)
         was_in_doubt, self.in_doubt = self.in_doubt, True
         variant, response = self._send(request, deadline)
+        # The list of results has no response for a command whose outcome is unknown.
+        if variant == APPLIED and (response.number(), response.number()) != (BATCH, 1):
+            variant = UNKNOWN
         # A response says nothing about earlier attempts, so it cannot remove an earlier doubt.
         self.in_doubt = was_in_doubt or variant == UNKNOWN
         return variant, response
@@ -169,7 +173,7 @@ def check_retryable(variant, response):
 
 def proposal(kind, fields):
     """Returns the request that proposes a session command. The leader fills in the 16 bytes of the timestamp."""
-    return numbers(PROPOSE) + with_length(bytes([kind]) + bytes(16) + fields)
+    return numbers(PROPOSE, BATCH) + with_length(bytes([kind]) + bytes(16) + fields)
 
 
 def encode(value):

@@ -8,9 +8,12 @@ mod storage;
 #[cfg(feature = "simulation")]
 mod tests;
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
-use quorate::{Config, MemNetwork, Membership, Node, NodeId, Options, Replicated, typed::Typed};
+use quorate::{
+    Config, MemNetwork, Membership, Node, NodeId, Options, Replicated,
+    typed::{self, Typed},
+};
 use serde::{Deserialize, Serialize};
 use slog::{Discard, Logger, o};
 
@@ -21,10 +24,12 @@ struct GuestBook(Vec<String>);
 
 impl Replicated for GuestBook {
     type Command = String;
-    type Reply = ();
+    /// All names so far.
+    type Reply = Vec<String>;
 
-    fn apply(&mut self, name: String) {
+    fn apply(&mut self, name: String) -> Vec<String> {
         self.0.push(name);
+        self.0.clone()
     }
 }
 
@@ -36,9 +41,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
         let node = Node::start(config, Options::default(), state, storage, transport, logger)?;
 
-        let book = node.handle().typed();
-        book.call(&name.to_owned())?;
-        println!("Run {run}: {:?}", book.read(|book| book.0.clone())?);
+        let outcome =
+            node.handle().propose(typed::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
+        println!("Run {run}: {:?}", outcome.applied().ok_or("the name was not written")?.0);
         node.stop()?;
     }
     Ok(())

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::{Config, MemNetwork, Membership, Node, NodeId, Options, typed::Typed};
+use quorate::{
+    Config, MemNetwork, Membership, Node, NodeId, Options,
+    typed::{Typed, encode},
+};
 use quorate_simulator::conformance;
 use slog::{Discard, Logger, o};
 
@@ -33,9 +36,10 @@ fn a_node_goes_on_where_it_was_stopped() {
         let options = Options { tick, request_timeout, compact_after_bytes: 200, ..Options::default() };
         let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
         let node = Node::start(config, options, state, storage, transport, logger).unwrap();
-        let book = node.handle().typed();
-        (0..10).for_each(|visitor| book.call(&format!("visitor {visitor}")).unwrap());
-        assert_eq!(book.read(|book| book.0.len() as u64).unwrap(), run * 10);
+        let sign = |visitor| node.handle().propose(encode(&format!("visitor {visitor}")).unwrap());
+        let books =
+            (0..10).map(|visitor| sign(visitor).wait(Duration::from_secs(60)).unwrap().applied().unwrap());
+        assert_eq!(books.map(|book| book.0.len() as u64).max(), Some(run * 10));
         snapshots += node.handle().status().counters.snapshots_made;
         node.stop().unwrap();
     }

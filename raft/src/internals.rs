@@ -14,6 +14,14 @@ pub use crate::{
 };
 pub use quorate_consensus::debug_as_display;
 
+/// The commands of sessions and their state machine, for tests of their formats.
+pub mod sessions {
+    pub use crate::sessions::{
+        FormatError, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions,
+        StoredResponse,
+    };
+}
+
 /// The library's access to the operating system, which the simulator replaces.
 pub mod env {
     pub use crate::env::{

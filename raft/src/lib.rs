@@ -71,7 +71,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`server`], [`client`] | Servers that form a cluster by themselves, and the handles through which programs use it |
-//! | [`typed`], [`sessions`] | State machines made of serde types, and commands that are applied exactly once even if they are sent again |
+//! | [`typed`] | States that are made of serde types |
 //! | [`runtime`] | A [`Node`] drives the core with threads. Its [`Handle`] takes commands and queries, changes the membership, and says who [leads](runtime::leadership) |
 //! | [`storage`] | The log: in files ([`DiskStorage`], and [`DiskLog`] for many groups), or in memory ([`MemStorage`]) |
 //! | [`transport`], [`wire`] | The network: over TCP ([`TcpTransport`]), or within a process ([`MemNetwork`]); messages in the format of raft-rs and etcd |
@@ -123,7 +123,7 @@ pub mod metrics;
 pub mod recovery;
 pub mod runtime;
 pub mod server;
-pub mod sessions;
+mod sessions;
 mod state_machine;
 pub mod storage;
 pub mod transport;

@@ -106,7 +106,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Tells the state machine that `passed` has gone by since the last call. It is called between two commands, and
-    /// only by a state machine around this one that measures time, such as [`Sessions`](crate::sessions::Sessions). By
+    /// only by a state machine around this one that measures time, as that of a [`Server`](crate::Server) does. By
     /// default, it does nothing.
     ///
     /// # Errors
@@ -123,7 +123,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns a command that does nothing but carry a [`Timestamp`], if this state machine measures time itself, as
-    /// [`Sessions`](crate::sessions::Sessions) does. By default, it does not.
+    /// that of a [`Server`](crate::Server) does. By default, it does not.
     ///
     /// If it does, the leader [stamps](Self::stamp) every command. If no command comes, the leader adds this one to the
     /// log when something [is due](Self::next_deadline), and also from time to time.
@@ -144,7 +144,7 @@ pub trait StateMachine: Send + 'static {
         command
     }
 
-    /// Returns what the [sessions](crate::sessions) store, if there are any. The node calls this
+    /// Returns what the [sessions](crate::guide::limits#sessions) store, if there are any. The node calls this
     /// after each batch of commands, for its status.
     fn session_usage(&self) -> Option<SessionUsage> {
         None
@@ -321,7 +321,7 @@ impl Timestamp {
     }
 }
 
-/// How much of [their limits](crate::sessions#limits) the sessions of a group use.
+/// How much of [their limits](crate::guide::limits#sessions) the sessions of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SessionUsage {

@@ -10,16 +10,17 @@ use super::{
     pending::Pending,
     read::Reader,
     route::GroupRoute,
-    write,
+    session::{CloseBarrier, Session},
+    write::Write,
 };
 use crate::{
     env,
     group::GroupId,
     metadata::{SystemCommand, SystemReply},
     protocol::Reply,
-    replica::{ErasedMachine, ReadOptions, ReplicaSlot},
+    replica::{ReadOptions, ReplicaSlot},
     runtime::{Consistency, NodeStatus},
-    sessions::{CloseBarrier, Session, SessionOptions},
+    sessions::SessionOptions,
     typed::{self, CallError, State},
 };
 
@@ -52,7 +53,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
 pub struct Group<S> {
     route: Arc<GroupRoute>,
-    session: Session<ErasedMachine>,
+    session: Arc<Session>,
     /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
     operations: Operations,
@@ -67,16 +68,22 @@ impl<S: State> Group<S> {
     /// Returns a handle for a program that runs a server.
     pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool, operations: Operations) -> Self {
         let target = Target::new(slot.name.clone(), Some(slot.group));
-        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), operations, TIMEOUT)
+        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), operations, TIMEOUT, None)
     }
 
-    pub(super) fn new(route: GroupRoute, operations: Operations, timeout: Duration) -> Self {
+    pub(super) fn new(
+        route: GroupRoute,
+        operations: Operations,
+        timeout: Duration,
+        barrier: Option<Arc<CloseBarrier>>,
+    ) -> Self {
         let route = Arc::new(route);
-        let session = Session::over(Arc::clone(&route) as _, SessionOptions::default());
+        let session =
+            Arc::new(Session::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref()));
         Self {
             route,
             session,
-            barrier: None,
+            barrier,
             operations,
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
@@ -88,12 +95,11 @@ impl<S: State> Group<S> {
     /// Returns a handle to the named group `name`, which uses the same connections.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::new(Target::new(name, None), Arc::clone(&self.route.pool), None);
-        Group::new(route, self.operations.clone(), self.timeout).with_barrier(self.barrier.clone())
+        Group::new(route, self.operations.clone(), self.timeout, self.barrier.clone())
     }
 
-    pub(super) fn with_barrier(self, barrier: Option<Arc<CloseBarrier>>) -> Self {
-        barrier.iter().for_each(|barrier| self.session.set_barrier(barrier));
-        Self { barrier, ..self }
+    fn write<T: 'static>(&self, command: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Pending<T> {
+        Pending::new(Write { route: Arc::clone(&self.route), call: self.session.call(command), decode })
     }
 
     pub(super) fn pool(&self) -> &ConnectionPool {
@@ -171,14 +177,15 @@ impl<S: State> Group<S> {
     }
 
     /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones wait in this
-    /// process. You can collect the replies in any order, late, or never.
+    /// process. You can collect the replies in any order, late, or never. The commands of a handle and its clones go to the
+    /// server in batches, also those of threads that each wait in `call`.
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
         match typed::encode_to_vec::<S::Command>(command.borrow()) {
-            Ok(command) => write::pending(&self.route, self.session.propose(command), decode),
+            Ok(command) => self.write(command, decode),
             Err(error) => Pending::failed(error),
         }
     }
@@ -195,7 +202,7 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let command = typed::encode(command.borrow());
-        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             Ok(Ok(typed::decode(&reader.query(command?).await?)?))
         })
     }
@@ -234,7 +241,7 @@ impl<S: State> Group<S> {
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
         let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
-        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?))
         })
     }
@@ -260,7 +267,7 @@ impl<S: State> Group<S> {
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             reader.read::<S, T>(read).await
         })
     }
@@ -302,7 +309,7 @@ impl<S: State> Group<S> {
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        Reader::start(&self.route, self.reads, self.reads_from_followers, |reader| async move {
+        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
             reader.wait_until::<S, T>(check).await
         })
     }
@@ -327,7 +334,7 @@ impl<S: State> Group<S> {
             Reply::System(SystemReply::Epoch(epoch)) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
-        write::pending(&self.route, self.session.propose(command), decode).wait(self.timeout)
+        self.write(command.into(), decode).wait(self.timeout)
     }
 
     /// Transfers the group's leadership to the replica on another server. `server` is the address of that server or its
@@ -396,7 +403,7 @@ impl<S: State> Group<S> {
 impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
         let (route, session, operations) =
-            (Arc::clone(&self.route), self.session.clone(), self.operations.clone());
+            (Arc::clone(&self.route), Arc::clone(&self.session), self.operations.clone());
         Self { route, session, barrier: self.barrier.clone(), operations, ..*self }
     }
 }

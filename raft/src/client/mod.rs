@@ -10,15 +10,17 @@ mod group;
 mod leadership;
 mod operation;
 mod pending;
+mod queries;
 mod read;
 mod route;
+mod session;
 mod watermark;
 mod write;
 
 use std::{fmt, ops::Deref, sync::Arc};
 
 pub(crate) use self::admin::{Impairment, Reports, report_in};
-use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute};
+use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute, session::CloseBarrier};
 pub use self::{
     admin::{Admin, Health, ServerStatus},
     builder::ConnectionBuilder,
@@ -32,7 +34,7 @@ pub(crate) use self::{
     connection::{ClusterPin, Connection, ConnectionPool, Forwarder, RpcError},
     operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };
-use crate::{sessions::CloseBarrier, typed::State};
+use crate::typed::State;
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the
 /// [`Group`] of the cluster's main state, which has the methods for commands and reads.
@@ -65,8 +67,8 @@ impl<S: State> ConnectionBuilder<Client<S>> {
     pub fn connect(self) -> Client<S> {
         let (timeout, pool) = (self.timeout, self.into_pool());
         let operations = Operations(Arc::new(RemoteAdmin::new(&pool, timeout)));
-        let main = Group::new(GroupRoute::new(Target::main(), pool, None), operations, timeout);
-        Client { main: main.with_barrier(Some(Arc::new(CloseBarrier::new()))) }
+        let route = GroupRoute::new(Target::main(), pool, None);
+        Client { main: Group::new(route, operations, timeout, Some(Arc::new(CloseBarrier::new()))) }
     }
 }
 

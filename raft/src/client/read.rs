@@ -11,16 +11,17 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    connection::{Preference, Router},
+    connection::Preference,
     pending::{Pending, Progress},
-    route::{Destination, GroupRoute, cluster_refusal},
+    queries::send_alone,
+    route::{Destination, GroupRoute},
+    session::Route as _,
 };
 use crate::{
     env::{self, sync::Mutex, thread},
-    protocol::{GroupRequest, Read, ReadResult, Response},
+    protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
-    runtime::{Completion, Consistency, Outcome, Refusal, RefusalReason},
-    sessions::Route as _,
+    runtime::{Consistency, Outcome, Refusal, RefusalReason},
     task::{BoxFuture, block_on_timeout, sleep},
     typed::{CallError, MachineOf as _, State},
     util::backoff::Backoff,
@@ -41,6 +42,8 @@ pub(super) struct Reader {
     route: Arc<GroupRoute>,
     options: ReadOptions,
     from_followers: bool,
+    /// Whether the replica reads on the thread of its state, one read after the other. Only then does a batch delay none.
+    is_serial: bool,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
     status: Mutex<Option<Status>>,
 }
@@ -58,14 +61,24 @@ type ClosureResult<T> = Result<thread::Result<T>, CallError>;
 
 impl Reader {
     /// Begins a read, which `run` implements.
-    pub(super) fn start<T: Send + 'static, F: Future<Output = ClosureResult<T>> + Send + 'static>(
+    pub(super) fn start<
+        S: State,
+        T: Send + 'static,
+        F: Future<Output = ClosureResult<T>> + Send + 'static,
+    >(
         route: &Arc<GroupRoute>,
         options: ReadOptions,
         from_followers: bool,
         run: impl FnOnce(Arc<Self>) -> F,
     ) -> Pending<T> {
-        let reader =
-            Arc::new(Self { route: Arc::clone(route), options, from_followers, status: Mutex::new(None) });
+        let is_serial = !options.in_background && !S::Machine::IS_ON_DISK;
+        let reader = Arc::new(Self {
+            route: Arc::clone(route),
+            options,
+            from_followers,
+            is_serial,
+            status: Mutex::new(None),
+        });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
         // Send the first attempt now, and not only when the caller waits.
         if let Poll::Ready(end) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -191,7 +204,15 @@ impl Reader {
             let outcome = match route.destination(self.preference()) {
                 Ok(Destination::Local(replica)) => local(replica, options).await,
                 Ok(Destination::Remote(router)) => {
-                    send(router, read, options).await.map(|(result, index)| (remote(result), index))
+                    let is_batched = self.is_serial
+                        && self.preference() == Preference::Leader
+                        && matches!(read, Read::Query(_));
+                    let ticket = if is_batched {
+                        route.queries.push(router, read.clone(), options)
+                    } else {
+                        send_alone(router, read.clone(), options)
+                    };
+                    ticket.await.map(|(result, index)| (remote(result), index))
                 }
                 Err(reason) => Outcome::refused(reason, None),
             };
@@ -233,23 +254,6 @@ impl Reader {
             None => self.route.unreachable(self.preference()).unwrap_or(CallError::TimedOut),
         }
     }
-}
-
-/// Sends one attempt of a read to another server.
-async fn send(router: &Arc<Router>, read: &Read, options: ReadOptions) -> Outcome<(ReadResult, u64)> {
-    let ReadOptions { consistency, in_background } = options;
-    let (completion, response) = Completion::ticket();
-    let request = GroupRequest::Read { read: read.clone(), consistency, in_background };
-    router.send_to_group(request, Box::new(|outcome| completion.complete(outcome)));
-    response.await.and_then(|response| match response {
-        Response::Read { result: ReadResult::UnknownCommand, .. } => {
-            Outcome::refused(RefusalReason::UnknownCommand, None)
-        }
-        Response::Read { result, index } => Outcome::Applied((result, index)),
-        Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),
-        Response::Unknown => Outcome::refused(RefusalReason::NoLeader, None),
-        _ => Outcome::Applied((ReadResult::UnknownCommand, 0)),
-    })
 }
 
 fn value_of(result: ReadResult) -> Result<Option<Bytes>, CallError> {

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use super::{
     connection::ConnectionPool,
     connection::{Preference, Router, Target},
+    queries::QueryQueue,
+    session::Route,
     watermark::ReadWatermark,
 };
 use crate::{
-    protocol::{GroupRequest, Reason, Reply, Response},
+    protocol::{Batch, GroupRequest, Reason, Replies, Response},
     replica::{Replica, ReplicaSlot},
     runtime::{Completion, Outcome, Refusal, RefusalReason, StopReason, Ticket, UnknownReason},
-    sessions::{Route, SessionResponse},
     typed::CallError,
 };
 
@@ -26,6 +27,8 @@ pub(super) struct GroupRoute {
     /// The routers, by their preference. They are created when they are first needed, because there may be thousands of
     /// groups.
     routers: [OnceLock<Arc<Router>>; 2],
+    /// The queries for the leader.
+    pub(super) queries: Arc<QueryQueue>,
     pub(super) watermark: ReadWatermark,
 }
 
@@ -41,7 +44,14 @@ impl GroupRoute {
         pool: Arc<ConnectionPool>,
         slot: Option<Arc<ReplicaSlot>>,
     ) -> Self {
-        Self { target, pool, slot, routers: Default::default(), watermark: ReadWatermark::default() }
+        Self {
+            target,
+            pool,
+            slot,
+            routers: Default::default(),
+            queries: Arc::default(),
+            watermark: ReadWatermark::default(),
+        }
     }
 
     /// Returns the replica in this process, if there is one.
@@ -51,7 +61,8 @@ impl GroupRoute {
 
     /// Fails if this thread runs the state of the group's replica.
     pub(super) fn check_may_wait(&self, was_sent: bool) -> Result<(), CallError> {
-        self.replica().map_or(Ok(()), |replica| replica.node.check_may_wait(was_sent))
+        let would_deadlock = self.replica().is_some_and(|replica| replica.node.would_deadlock());
+        if would_deadlock { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 
     /// Returns the destination for a request, or the reason why this group takes no more requests in this process.
@@ -92,16 +103,16 @@ impl GroupRoute {
     }
 }
 
-impl Route<Reply> for GroupRoute {
-    fn propose(&self, command: Bytes) -> Ticket<SessionResponse<Reply>> {
+impl Route for GroupRoute {
+    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
         match self.destination(Preference::Leader) {
-            Ok(Destination::Local(replica)) => replica.propose(command),
+            Ok(Destination::Local(replica)) => replica.propose(commands),
             Ok(Destination::Remote(router)) => {
                 let (mut completion, ticket) = Completion::ticket();
                 completion.mark_in_doubt();
                 let on_response =
                     |outcome: Outcome<_>| completion.complete(outcome.and_then(command_outcome));
-                router.send_to_group(GroupRequest::Propose(command), Box::new(on_response));
+                router.send_to_group(GroupRequest::Propose(Batch(commands)), Box::new(on_response));
                 ticket
             }
             Err(reason) => Ticket::refused(reason),
@@ -129,8 +140,8 @@ impl Route<Reply> for GroupRoute {
     }
 }
 
-/// Converts the response to a command into its outcome.
-fn command_outcome(response: Response) -> Outcome<SessionResponse<Reply>> {
+/// Converts the response to a batch of commands into its outcome.
+fn command_outcome(response: Response) -> Outcome<Replies> {
     match response {
         Response::Applied(response) => Outcome::Applied(response),
         Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),

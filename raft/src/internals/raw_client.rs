@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     group::GroupId,
-    protocol::{self, GroupRequest, NOTICE_ID, Read, Reason, Response},
+    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Reason, Response},
     runtime::Consistency,
     sessions::SessionCommand,
     transport::tcp::{
@@ -79,10 +79,15 @@ impl RawClient {
     /// # Errors
     /// Fails if the connection is broken.
     pub fn send_load(&mut self, group: GroupId, load: Load, command: &Bytes, count: usize) -> io::Result<()> {
-        let read =
-            |read| GroupRequest::Read { read, consistency: Consistency::Linearizable, in_background: false };
+        let read = |read| GroupRequest::Read {
+            reads: Batch(vec![read]),
+            consistency: Consistency::Linearizable,
+            in_background: false,
+        };
         let request = match load {
-            Load::Command => GroupRequest::Propose(SessionCommand::Plain(command.clone()).encode()),
+            Load::Command => {
+                GroupRequest::Propose(Batch(vec![SessionCommand::Plain(command.clone()).encode()]))
+            }
             Load::Query => read(Read::Query(command.clone())),
             Load::Watch => read(Read::Watch { command: command.clone(), seen: Bytes::new() }),
             Load::State => read(Read::State),
@@ -97,7 +102,9 @@ impl RawClient {
     /// # Errors
     /// The same as [`receive`](Self::receive).
     pub fn receive_load(&mut self) -> io::Result<bool> {
-        Ok(matches!(self.next_response()?.1, Response::Applied(_) | Response::Read { .. }))
+        let (_, response) = self.next_response()?;
+        Ok(matches!(&response, Response::Applied(replies) if replies.iter().all(Option::is_some))
+            || matches!(response, Response::Read { .. }))
     }
 
     /// Sends bytes that need not be a frame.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Request;
+use super::{Batch, Request};
 use crate::{
     group::GroupId,
     metadata::{SystemReply, codec},
     runtime::{Consistency, Refusal, RefusalReason},
-    sessions::StoredResponse,
+    sessions::{SessionResponse, StoredResponse},
     state_machine::RestoreError,
     transport::tcp::Role,
 };
@@ -18,12 +18,12 @@ use crate::{
 /// A request to a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
-    /// Proposes a [`SessionCommand`](crate::sessions::SessionCommand). Answered by
+    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as its own entry of the log. Answered by
     /// [`Applied`](super::Response::Applied).
-    Propose(Bytes),
+    Propose(Batch<Bytes>),
     /// Reads the state. Answered by [`Read`](super::Response::Read). See
     /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
-    Read { read: Read, consistency: Consistency, in_background: bool },
+    Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Every member of the cluster responds at once, with a [`Routing`].
     Routing,
     /// Transfers the group's leadership to this node. Only the leader can do this.
@@ -43,7 +43,8 @@ pub(crate) enum GroupRequest {
 pub(crate) enum Read {
     /// Returns the reply to a read-only command.
     Query(Bytes),
-    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`].
+    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`]. In a batch with
+    /// other reads, it does not wait.
     Watch { command: Bytes, seen: Bytes },
     /// Returns the whole state.
     State,
@@ -74,6 +75,15 @@ pub(crate) enum Reply {
     Skipped,
     /// The command was applied, but its reply cannot be encoded or sent, for this reason.
     NotEncoded(String),
+}
+
+/// The responses to the commands of a batch, in their order. The outcome of a command is unknown if it has `None`, or if the
+/// list ends before it.
+pub(crate) type Replies = Vec<Option<SessionResponse<Reply>>>;
+
+/// Returns the bytes of the user's data in a response.
+pub(crate) fn reply_size(response: Option<&SessionResponse<Reply>>) -> usize {
+    if let Some(SessionResponse::Applied(reply)) = response { reply.size() } else { 0 }
 }
 
 /// What a server knows about where a group runs.
@@ -125,6 +135,11 @@ pub(crate) enum Reason {
 }
 
 impl GroupRequest {
+    /// Returns whether the server may hold the response back until the state changes.
+    pub(crate) fn is_watch(&self) -> bool {
+        matches!(self, Self::Read { reads, .. } if matches!(reads.0[..], [Read::Watch { .. }]))
+    }
+
     /// Returns the request to a server that passes this one to `group`.
     pub(crate) fn to(self, group: GroupId) -> Request {
         Request::Group { group, request: self }
@@ -135,6 +150,26 @@ impl Read {
     /// How long a watch waits for a change. After that the client asks again, so that a leader confirms that the server is
     /// not cut off from the others.
     pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+    /// Returns the bytes of the user's data.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Query(command) => command.len(),
+            Self::Watch { command, seen } => command.len() + seen.len(),
+            Self::State => 0,
+        }
+    }
+}
+
+impl ReadResult {
+    /// Returns the bytes of the user's data, or of the text.
+    pub(crate) fn size(&self) -> usize {
+        match self {
+            Self::Value(value) => value.len(),
+            Self::Failed(reason) => reason.len(),
+            Self::Unchanged | Self::NotReadOnly | Self::UnknownCommand => 0,
+        }
+    }
 }
 
 impl StoredResponse for Reply {

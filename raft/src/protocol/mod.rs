@@ -3,6 +3,7 @@
 //! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with postcard, so add new variants at the end.
 
 mod admin;
+mod batch;
 mod digest;
 mod group;
 mod permissions;
@@ -22,8 +23,9 @@ pub use self::report::{
 };
 pub(crate) use self::{
     admin::AdminRequest,
+    batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
-    group::{GroupRequest, Read, ReadResult, Reason, Reply, Routing},
+    group::{GroupRequest, Read, ReadResult, Reason, Replies, Reply, Routing, reply_size},
     repair::{RepairRequest, ReplicaSummary},
     report::{hexadecimal, to_json},
     startup::{BootstrapState, VersionSupport},
@@ -31,7 +33,6 @@ pub(crate) use self::{
 use crate::{
     group::GroupId,
     metadata::{Admission, NewMember, Skip, codec},
-    sessions::SessionResponse,
 };
 
 /// A request to a server.
@@ -105,11 +106,12 @@ pub(crate) enum Request {
 /// The response of a server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// The response to a command that was committed.
-    Applied(SessionResponse<Reply>),
-    /// The result of a read. The state contained no command after `index`.
+    /// The responses to a batch of commands, after those in [`Partial`](Self::Partial) responses.
+    Applied(Replies),
+    /// The results of the first reads of a batch, at least one. The client sends the others again. The state contained no
+    /// command after `index`.
     Read {
-        result: ReadResult,
+        results: Vec<ReadResult>,
         index: u64,
     },
     Routing(Routing),
@@ -180,6 +182,8 @@ pub(crate) enum Response {
     },
     /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::wire::encode_entry).
     Entries(Vec<Bytes>),
+    /// The next responses to a batch of commands, if all of them are too large for one message. More follow with the same id.
+    Partial(Replies),
 }
 
 /// The id of a response that belongs to no request.
@@ -229,18 +233,24 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::Consistency;
+    use crate::{runtime::Consistency, sessions::SessionResponse};
 
     #[test]
     fn the_messages_of_clients_have_the_bytes_that_are_documented() {
-        let read =
-            |read| GroupRequest::Read { read, consistency: Consistency::Linearizable, in_background: false };
+        let read = |read| GroupRequest::Read {
+            reads: Batch(vec![read]),
+            consistency: Consistency::Linearizable,
+            in_background: false,
+        };
         let watch = Read::Watch { command: "do".into(), seen: "ok".into() };
         let requests: [(Request, &[u8]); 7] = [
-            (GroupRequest::Propose("do".into()).to(GroupId::MAIN), &[1, 0, 0, 0, 2, b'd', b'o']),
-            (read(Read::Query("do".into())).to(GroupId(3)), &[1, 0, 3, 1, 0, 2, b'd', b'o', 0, 0]),
-            (read(watch).to(GroupId(3)), &[1, 0, 3, 1, 1, 2, b'd', b'o', 2, b'o', b'k', 0, 0]),
-            (read(Read::State).to(GroupId::MAIN), &[1, 0, 0, 1, 2, 0, 0]),
+            (
+                GroupRequest::Propose(Batch(vec!["do".into()])).to(GroupId::MAIN),
+                &[1, 0, 0, 0, 1, 2, b'd', b'o'],
+            ),
+            (read(Read::Query("do".into())).to(GroupId(3)), &[1, 0, 3, 1, 1, 0, 2, b'd', b'o', 0, 0]),
+            (read(watch).to(GroupId(3)), &[1, 0, 3, 1, 1, 1, 2, b'd', b'o', 2, b'o', b'k', 0, 0]),
+            (read(Read::State).to(GroupId::MAIN), &[1, 0, 0, 1, 1, 2, 0, 0]),
             (GroupRequest::Routing.to(GroupId::MAIN), &[1, 0, 0, 2]),
             (Request::Report, &[1, 3]),
             (Request::ListGroups { after: GroupId(5) }, &[1, 4, 5]),
@@ -250,12 +260,12 @@ mod tests {
         }
         let responses: [(Response, &[u8]); 6] = [
             (
-                Response::Applied(SessionResponse::Applied(Reply::User(b"ok".to_vec().into()))),
-                &[1, 0, 0, 0, 2, b'o', b'k'],
+                Response::Applied(vec![Some(SessionResponse::Applied(Reply::User("ok".into()))), None]),
+                &[1, 0, 2, 1, 0, 0, 2, b'o', b'k', 0],
             ),
             (
-                Response::Read { result: ReadResult::Value("ok".into()), index: 9 },
-                &[1, 1, 0, 2, b'o', b'k', 9],
+                Response::Read { results: vec![ReadResult::Value("ok".into())], index: 9 },
+                &[1, 1, 1, 0, 2, b'o', b'k', 9],
             ),
             (Response::refused(Reason::NotLeader), &[1, 3, 1, 0]),
             (Response::Unknown, &[1, 4]),

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::{AdminRequest, DigestRequest, GroupRequest, Read, Reason, Request, Response};
+use super::{AdminRequest, DigestRequest, GroupRequest, Reason, Request, Response};
 use crate::{
     metadata::SystemCommand,
     sessions::SessionCommand,
@@ -57,10 +57,11 @@ impl Request {
 
 fn of_group_request(request: &GroupRequest) -> Option<Role> {
     Some(match request {
-        GroupRequest::Propose(command) => of_session_command(command)?,
-        GroupRequest::Read { read: Read::Query(_) | Read::Watch { .. } | Read::State, .. }
-        | GroupRequest::Routing
-        | GroupRequest::AwaitLeader => Client,
+        GroupRequest::Propose(commands) => commands
+            .0
+            .iter()
+            .try_fold(Client, |role, command| Some(role.max(of_session_command(command)?)))?,
+        GroupRequest::Read { .. } | GroupRequest::Routing | GroupRequest::AwaitLeader => Client,
         GroupRequest::Report => Admin,
         // These are steps of operations. They leave out checks that the operations make.
         GroupRequest::TransferLeader { .. } | GroupRequest::Skip { .. } => Server,

@@ -36,9 +36,9 @@ use self::{
 use crate::{
     consensus::{NodeId, StateRole},
     group::GroupId,
-    protocol::{Read, ReadResult, Reply},
+    protocol::{Read, ReadResult, Replies},
     runtime::{Consistency, Handle, Outcome, RefusalReason, Ticket},
-    sessions::{SessionResponse, Sessions},
+    sessions::Sessions,
     task::{sleep, until},
     util::blocking_pool::BlockingPool,
 };
@@ -79,26 +79,28 @@ impl Replica {
         self.state_type.version
     }
 
-    /// Proposes a command of a session, unless servers with older programs could not apply it.
-    pub(crate) fn propose(&self, command: Bytes) -> Ticket<SessionResponse<Reply>> {
+    /// Proposes commands of sessions, unless servers with older programs could not apply one of them.
+    pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
         if let Some(index) = self.failed_at() {
             return Ticket::refused(RefusalReason::StateMachineFailed { index });
         }
-        if self.is_version_pending(&command) {
+        if self.is_version_pending(&commands) {
             return Ticket::refused(RefusalReason::VersionPending);
         }
-        self.node.propose(command)
+        self.node.propose_each(commands)
     }
 
-    /// Returns whether a command was introduced in a later version of the state than the active one. The command is decoded
+    /// Returns whether a command was introduced in a later version of the state than the active one. The commands are decoded
     /// only during an update.
-    fn is_version_pending(&self, command: &Bytes) -> bool {
+    fn is_version_pending(&self, commands: &[Bytes]) -> bool {
         let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
         // A node that has stopped refuses the command with a better reason.
         is_outdated
             && self.node.stop_reason().is_none()
-            && user_command(command)
-                .is_some_and(|command| (self.state_type.introduced_in)(&command) > self.state_version())
+            && commands
+                .iter()
+                .filter_map(user_command)
+                .any(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4). A replica

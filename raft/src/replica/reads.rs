@@ -47,7 +47,7 @@ pub(super) trait Readable {
 }
 
 /// How a read is served.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadOptions {
     pub(crate) consistency: Consistency,
     /// Whether a state in memory is cloned and read on another thread. A state on disk is always read there.

@@ -1,106 +1,409 @@
-//! The limits that all connections of a server share, and the counters of what it has done to enforce them.
+//! Decides which requests a server reads, when they begin, and which replies it keeps. All limits are fixed.
+//!
+//! **Time.** The requests of one [kind](RequestKind) from one connection to one group form a **lane**, and begin in their order.
+//! The lanes of all connections to that group share a **window**: the number of commands, or of reads, that the replica has at
+//! a time. One lane may use a quarter of it, or all of it while no other connection uses the group. A lane that has nothing in
+//! flight may always begin one request. So the queue of a greedy client stays here, and a modest client waits for at most one
+//! window and one request of each other connection.
+//!
+//! **Memory.** Each connection has an [`Account`] with the bytes of its requests and of its unsent replies, and one counter has
+//! the total. No request is read while that is above half of the limit, so that there is room for replies. Above the limit,
+//! a read is refused as busy. A command cannot be refused when it is in the log, so its reply is dropped, and the client
+//! fetches the one that the session has stored. The size of the new message does not matter, so that a message of any size
+//! passes any limit. Each connection has [`GUARANTEED_BYTES`] besides, so small requests never wait for memory.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
-use super::budget::Budget;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
     metrics::{MetricSource, Page},
 };
 
-/// What the I/O threads of a server need to decide whether a request may begin.
+/// The bytes of each connection that do not count for the total.
+const GUARANTEED_BYTES: usize = 16 << 10;
+
+/// No request of a connection is read while it holds more bytes than this. Above twice as many, its reads are refused.
+const CONNECTION_BYTES_MAX: usize = 16 << 20;
+
+/// A reply of up to this size is not charged, because the window limits the number of replies.
+const SMALL_REPLY_BYTES: usize = 256;
+
+/// The window for reads, and that for the checks of watches.
+const READS_MAX: usize = 256;
+
+/// A lane that was not used for this number of ticks (10 s) is forgotten, and no longer narrows the lanes of others.
+const IDLE_TICKS: u64 = 40;
+
+/// A request that has waited in its lane for this number of ticks (5 s) is a sign of overload.
+const OVERLOAD_TICKS: u64 = 20;
+
+/// What all connections of a server share.
 pub(crate) struct AdmissionControl {
-    pub(super) requests: Arc<Budget>,
-    pub(super) replies: Arc<Budget>,
-    /// The widest window of a [lane](super::lanes) for commands.
-    pub(super) max_commands: usize,
-    /// The number of lanes to each group, of all connections.
-    lanes: Mutex<BTreeMap<GroupId, usize>>,
+    max_bytes: usize,
+    /// The window for commands.
+    max_commands: usize,
+    bytes: Arc<AtomicUsize>,
+    /// The number of commands or reads in flight, of all lanes with this id. Each of these lanes has a reference.
+    in_flight: Mutex<BTreeMap<LaneId, Weak<AtomicUsize>>>,
     /// How often each [`Throttle`] was applied.
-    throttles: [AtomicU64; 4],
-    forbidden: AtomicU64,
+    throttles: [AtomicU64; 3],
+    pub(super) forbidden: AtomicU64,
 }
 
-/// What a server does to a connection that asks for more than its share.
+/// What a server does to a connection that asks for too much, besides letting its requests wait.
 #[derive(Clone, Copy)]
 pub(super) enum Throttle {
-    /// A read was put back into its queue.
-    Deferred,
-    /// A read has waited for too long, and was refused as busy.
     Refused,
-    /// The reply to a command was dropped. Its client fetches the one that the session has stored.
     ReplyDropped,
-    /// A slow connection was closed, because others needed its memory.
     Disconnected,
 }
 
-/// Counts a lane to a group until this is dropped.
-pub(super) struct Registration {
+/// The bytes that a connection holds, or the commands or reads that a lane has in flight.
+pub(super) struct Account {
+    held: Mutex<usize>,
+    /// The sum of all such accounts, without the amount that is `free` in each.
+    total: Arc<AtomicUsize>,
+    free: usize,
+}
+
+/// An amount that an account holds until this is dropped.
+pub(super) struct Charge {
+    account: Arc<Account>,
+    amount: usize,
+}
+
+/// The kinds of requests that take a while.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RequestKind {
+    /// A request of a server or an operator.
+    Control,
+    /// The lookup of a group's name, or of its leader.
+    Lookup,
+    Command,
+    Read,
+    /// One check of a watch. Between its checks, a watch is in no lane.
+    Watch,
+    /// A watch that another server serves.
+    ForwardedWatch,
+}
+
+/// Identifies a lane of a connection. The lanes of a group are sorted next to each other.
+pub(super) type LaneId = (GroupId, RequestKind);
+
+/// The lanes of one connection, with their waiting requests of the type `T`.
+pub(super) struct Lanes<T> {
+    lanes: BTreeMap<LaneId, Lane<T>>,
+    /// The lanes in which requests wait. The first one has the next turn.
+    backlogged: VecDeque<LaneId>,
     control: Arc<AdmissionControl>,
-    group: GroupId,
+    ticks: u64,
+}
+
+struct Lane<T> {
+    queue: VecDeque<Waiting<T>>,
+    in_flight: Arc<Account>,
+    /// The last tick in which it had a request.
+    used_at: u64,
+}
+
+struct Waiting<T> {
+    request: T,
+    /// The number of its commands or reads.
+    count: usize,
+    bytes: Arc<Charge>,
+    /// The tick in which it was queued.
+    since: u64,
+}
+
+/// The place of a request in its window, and its bytes. A replica or another server keeps this for as long as it has the
+/// request, even if the connection is closed.
+pub(crate) struct Permit {
+    _place: Charge,
+    /// Whether its lane had nothing in flight when it began.
+    pub(super) is_first: bool,
+    pub(super) request: Arc<Charge>,
+    replies: Mutex<Charge>,
+    /// Decides the race between a read that begins (`true`) and its cancellation.
+    has_begun: OnceLock<bool>,
+    pub(super) control: Arc<AdmissionControl>,
 }
 
 impl AdmissionControl {
     /// The arguments are the options of [`ServerConfig`](crate::server::ServerConfig) with these names.
     pub(crate) fn new(max_client_bytes: usize, max_client_commands: usize) -> Arc<Self> {
-        Arc::new(Self {
-            requests: Budget::new(max_client_bytes / 2),
-            replies: Budget::new(max_client_bytes / 2),
-            max_commands: max_client_commands.max(1),
-            lanes: Mutex::default(),
-            throttles: Default::default(),
-            forbidden: AtomicU64::new(0),
-        })
+        let (bytes, in_flight, throttles, forbidden) = Default::default();
+        let max_commands = max_client_commands.max(1);
+        Arc::new(Self { max_bytes: max_client_bytes, max_commands, bytes, in_flight, throttles, forbidden })
     }
 
-    pub(super) fn register_lane(self: &Arc<Self>, group: GroupId) -> Registration {
-        *self.lanes.lock().entry(group).or_default() += 1;
-        Registration { control: Arc::clone(self), group }
+    /// Returns the account for the bytes of a new connection.
+    pub(super) fn account(&self) -> Arc<Account> {
+        Account::new(Arc::clone(&self.bytes), GUARANTEED_BYTES)
     }
 
-    pub(super) fn lanes_to(&self, group: GroupId) -> usize {
-        self.lanes.lock().get(&group).copied().unwrap_or_default()
+    /// Returns the charge for a request of this size, if it may be read now.
+    pub(super) fn admit(&self, account: &Arc<Account>, bytes: usize) -> Option<Charge> {
+        let held = account.held();
+        let fits = held + bytes <= GUARANTEED_BYTES || (held <= CONNECTION_BYTES_MAX && self.excess() == 0);
+        fits.then(|| account.charge(bytes))
+    }
+
+    /// Returns how many bytes must be freed before further requests are read.
+    pub(super) fn excess(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed).saturating_sub(self.max_bytes / 2)
+    }
+
+    /// Returns the number of commands that a lane may have in flight while other connections use its group.
+    pub(super) const fn narrow_window(&self) -> usize {
+        self.max_commands.div_ceil(4)
     }
 
     pub(super) fn count(&self, throttle: Throttle) {
         self.throttles[throttle as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn count_forbidden(&self) {
-        self.forbidden.fetch_add(1, Ordering::Relaxed);
+    /// Forgets the windows that no lane uses.
+    pub(super) fn sweep(&self) {
+        self.in_flight.lock().retain(|_, total| total.strong_count() > 0);
+    }
+
+    fn lane_account(&self, id: LaneId) -> Arc<Account> {
+        let mut in_flight = self.in_flight.lock();
+        let total = in_flight.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        in_flight.insert(id, Arc::downgrade(&total));
+        Account::new(total, 0)
+    }
+
+    /// Returns the number of lanes to a group, of all connections.
+    fn lanes_to(&self, group: GroupId) -> usize {
+        self.in_flight.lock().range(lanes_of(group)).map(|(_, total)| total.strong_count()).sum()
     }
 }
 
-impl Drop for Registration {
-    fn drop(&mut self) {
-        let mut lanes = self.control.lanes.lock();
-        if let Some(count @ 2..) = lanes.remove(&self.group) {
-            lanes.insert(self.group, count - 1);
-        }
-    }
+/// Returns the ids of the lanes that put load on a group's replica.
+fn lanes_of(group: GroupId) -> std::ops::RangeInclusive<LaneId> {
+    (group, RequestKind::Command)..=(group, RequestKind::Watch)
 }
 
 impl MetricSource for Arc<AdmissionControl> {
     fn describe(&self, page: &mut Page<'_>) {
-        let budgets = [("requests", &self.requests), ("replies", &self.replies)];
         let help = "The memory that the connections of clients hold, beyond 16 KiB each";
-        let used = budgets.map(|(name, budget)| (name, budget.used() as u64));
-        page.gauges("quorate_client_bytes", help, "budget", used);
-        let help = "The budgets for that memory";
-        let limits = budgets.map(|(name, budget)| (name, budget.max as u64));
-        page.gauges("quorate_client_budget_bytes", help, "budget", limits);
-        let help = "What the server has done to clients that asked for more than their share";
-        let names = ["deferred", "refused", "reply_dropped", "disconnected"].into_iter();
+        page.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
+        page.gauge("quorate_client_budget_bytes", "The limit for that memory", self.max_bytes as u64);
+        let help = "What the server has done to clients that asked for too much";
+        let names = ["refused", "reply_dropped", "disconnected"].into_iter();
         let counts = names.zip(self.throttles.iter().map(|count| count.load(Ordering::Relaxed)));
         page.counters("quorate_client_throttles", help, "action", counts);
         let help = "Requests that were refused, because the role of their caller does not allow them";
         page.counter("quorate_client_requests_forbidden", help, self.forbidden.load(Ordering::Relaxed));
+    }
+}
+
+impl Account {
+    fn new(total: Arc<AtomicUsize>, free: usize) -> Arc<Self> {
+        Arc::new(Self { held: Mutex::new(0), total, free })
+    }
+
+    pub(super) fn held(&self) -> usize {
+        *self.held.lock()
+    }
+
+    /// Returns whether the account holds more than is guaranteed.
+    pub(super) fn uses_total(&self) -> bool {
+        self.held() > self.free
+    }
+
+    pub(super) fn charge(self: &Arc<Self>, amount: usize) -> Charge {
+        let mut charge = Charge { account: Arc::clone(self), amount: 0 };
+        charge.set(amount);
+        charge
+    }
+}
+
+impl Charge {
+    pub(super) const fn amount(&self) -> usize {
+        self.amount
+    }
+
+    pub(super) fn set(&mut self, amount: usize) {
+        if amount == self.amount {
+            return;
+        }
+        let Account { held, total, free } = &*self.account;
+        let mut held = held.lock();
+        let before = held.saturating_sub(*free);
+        *held = *held - self.amount + amount;
+        // Adding a negative difference wraps around, which subtracts it.
+        total.fetch_add(held.saturating_sub(*free).wrapping_sub(before), Ordering::Relaxed);
+        self.amount = amount;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl<T> Lanes<T> {
+    pub(super) fn new(control: Arc<AdmissionControl>) -> Self {
+        Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), control, ticks: 0 }
+    }
+
+    /// Adds a request with `count` commands or reads to the end of its lane.
+    pub(super) fn push(&mut self, id: LaneId, mut count: usize, request: T, bytes: Arc<Charge>) {
+        let new = || Lane { queue: VecDeque::new(), in_flight: self.control.lane_account(id), used_at: 0 };
+        let lane = self.lanes.entry(id).or_insert_with(new);
+        if lane.queue.is_empty() {
+            self.backlogged.push_back(id);
+        }
+        if id.1 == RequestKind::Command && count > self.control.narrow_window() {
+            // It is proposed in several parts, which no later request must overtake.
+            count = self.control.max_commands;
+        }
+        lane.used_at = self.ticks;
+        lane.queue.push_back(Waiting { request, count, bytes, since: self.ticks });
+    }
+
+    /// Takes the next request that may begin. If there is none, that changes only when a request of this connection ends.
+    pub(super) fn begin(&mut self) -> Option<(T, Arc<Permit>)> {
+        let turn = self.backlogged.iter().position(|id| self.may_begin(*id))?;
+        self.backlogged.rotate_left(turn);
+        let id = self.backlogged.pop_front()?;
+        let lane = self.lanes.get_mut(&id)?;
+        let Waiting { request, count, bytes, .. } = lane.queue.pop_front()?;
+        self.backlogged.extend((!lane.queue.is_empty()).then_some(id));
+        let permit = Permit {
+            is_first: lane.in_flight.held() == 0,
+            _place: lane.in_flight.charge(count),
+            replies: Mutex::new(bytes.account.charge(0)),
+            request: bytes,
+            has_begun: OnceLock::new(),
+            control: Arc::clone(&self.control),
+        };
+        Some((request, Arc::new(permit)))
+    }
+
+    fn may_begin(&self, id @ (group, kind): LaneId) -> bool {
+        let Some(Lane { queue, in_flight, .. }) = self.lanes.get(&id) else { return false };
+        let (own, count) = (in_flight.held(), queue.front().map_or(0, |next| next.count));
+        let window = match kind {
+            RequestKind::Control => return own < 1_024,
+            RequestKind::Lookup => return own < 64,
+            RequestKind::ForwardedWatch => return own < 4_096,
+            RequestKind::Command => self.control.max_commands,
+            RequestKind::Read | RequestKind::Watch => READS_MAX,
+        };
+        let is_alone = || self.control.lanes_to(group) == self.lanes.range(lanes_of(group)).count();
+        own == 0
+            || (in_flight.total.load(Ordering::Relaxed) + count <= window
+                && (own + count <= window.div_ceil(4) || is_alone()))
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.ticks += 1;
+        self.lanes.retain(|_, lane| {
+            if lane.queue.is_empty() && lane.in_flight.held() == 0 {
+                lane.queue.shrink_to_fit();
+            } else {
+                lane.used_at = self.ticks;
+            }
+            self.ticks < lane.used_at + IDLE_TICKS
+        });
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.backlogged.is_empty()
+    }
+
+    /// Returns whether a request has waited for long.
+    pub(super) fn is_overloaded(&self) -> bool {
+        let mut firsts = self.backlogged.iter().filter_map(|id| self.lanes.get(id)?.queue.front());
+        firsts.any(|first| self.ticks >= first.since + OVERLOAD_TICKS)
+    }
+}
+
+impl Permit {
+    /// Returns whether a read may run: it is not cancelled, and its connection has no more replies than it can take.
+    pub(super) fn begin_read(&self) -> bool {
+        let others = self.request.account.held() - self.request.amount;
+        *self.has_begun.get_or_init(|| true)
+            && (others <= GUARANTEED_BYTES || (others <= 2 * CONNECTION_BYTES_MAX && self.has_room()))
+    }
+
+    /// Cancels a read unless it has begun. Returns whether it is cancelled.
+    pub(super) fn cancel(&self) -> bool {
+        !*self.has_begun.get_or_init(|| false)
+    }
+
+    /// Charges a reply of this size. Returns `false` if it does not fit, and must be dropped.
+    pub(super) fn charge_reply(&self, bytes: usize) -> bool {
+        if bytes <= SMALL_REPLY_BYTES {
+            return true;
+        }
+        let fits = self.has_room() || self.request.account.held() + bytes <= GUARANTEED_BYTES;
+        if fits {
+            let mut replies = self.replies.lock();
+            let before = replies.amount;
+            replies.set(before + bytes);
+        }
+        fits
+    }
+
+    /// The bytes of the request itself do not count. If they alone exceeded the limit, it could never be answered.
+    fn has_room(&self) -> bool {
+        self.control.bytes.load(Ordering::Relaxed).saturating_sub(self.request.amount)
+            <= self.control.max_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const COMMANDS: LaneId = (GroupId(1), RequestKind::Command);
+
+    /// Queues this many batches of four commands, and returns the permits of those that begin.
+    fn send(lanes: &mut Lanes<()>, batches: usize) -> Vec<Arc<Permit>> {
+        let bytes = Arc::new(lanes.control.account().charge(0));
+        (0..batches).for_each(|_| lanes.push(COMMANDS, 4, (), Arc::clone(&bytes)));
+        std::iter::from_fn(|| Some(lanes.begin()?.1)).collect()
+    }
+
+    #[test]
+    fn the_window_of_a_lane_is_narrow_only_while_another_connection_uses_the_group() {
+        let control = AdmissionControl::new(0, 64);
+        let [mut greedy, mut modest] = [(); 2].map(|()| Lanes::new(Arc::clone(&control)));
+        let permits = send(&mut greedy, 100);
+        assert_eq!((permits.len(), send(&mut modest, 2).len()), (16, 1));
+        drop(permits);
+        assert_eq!([send(&mut greedy, 0).len(), send(&mut modest, 0).len()], [4, 1]);
+        (0..=IDLE_TICKS).for_each(|_| modest.tick());
+        assert_eq!(send(&mut greedy, 0).len(), 16);
+    }
+
+    #[test]
+    fn the_commands_of_connections_that_were_closed_keep_their_places_in_the_window() {
+        let control = AdmissionControl::new(0, 64);
+        let permits = [(); 5].map(|()| send(&mut Lanes::new(Arc::clone(&control)), 100));
+        assert_eq!(permits.each_ref().map(Vec::len), [16, 1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn requests_leave_half_of_the_limit_for_replies_and_small_ones_always_pass() {
+        let control = AdmissionControl::new(2 << 20, 1);
+        let (greedy, modest) = (control.account(), control.account());
+        let charges: Vec<_> = std::iter::from_fn(|| control.admit(&greedy, 100 << 10)).collect();
+        assert_eq!(charges.len(), 11);
+        assert_eq!([1 << 10, 100 << 10].map(|bytes| control.admit(&modest, bytes).is_some()), [true, false]);
+        drop(charges);
+        assert_eq!(control.bytes.load(Ordering::Relaxed), 0);
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     io::{self, ErrorKind, Read as _, Write as _},
     mem,
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -10,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     Shared,
-    budget::{Account, Charge},
+    admission::Charge,
     requests::{Requests, Serving},
 };
 use crate::{
@@ -48,7 +49,7 @@ const KEPT_BYTES: usize = 64 << 10;
 /// Responses are encrypted in pieces of this size, so that a large one is not in memory twice, and delays no other connection.
 const PIECE_BYTES: usize = 60 << 10;
 
-/// A connection that needs longer than this for a message may be closed if others need its memory.
+/// A connection that needs longer than this for a message may be closed if the connections hold too much memory.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The connection of one client.
@@ -69,7 +70,7 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// The charge for the first request in `input`, and since when that has been incomplete.
     admitted: Option<(Charge, Instant)>,
-    /// Whether the first request in `input` waits for room in the budget. Nothing is read meanwhile.
+    /// Whether the first request in `input` waits for memory. Nothing is read meanwhile.
     is_throttled: bool,
     pub(super) requests: Requests,
     /// The responses that are being sent.
@@ -155,9 +156,9 @@ impl Connection {
         self.responses.is_some() || !self.output.is_empty()
     }
 
-    /// If the client is slow to send a request or to read its responses, returns how many of the bytes in this account of the
-    /// connection it has yet to transfer, and whether it has transferred any lately.
-    pub(super) fn lag(&self, account: &Account, now: Instant) -> Option<(usize, bool)> {
+    /// If the client is slow to send a request or to read its responses, returns how many of the bytes that the
+    /// connection holds it has yet to transfer, and whether it has transferred any lately.
+    pub(super) fn lag(&self, now: Instant) -> Option<(usize, bool)> {
         let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
             (Some(responses), _) if is_old(responses.since) => {
@@ -166,7 +167,8 @@ impl Connection {
             (None, Some((_, since))) if is_old(*since) => (self.input.len(), !is_old(self.last_used)),
             _ => return None,
         };
-        Some((account.held().saturating_sub(done), is_moving)).filter(|_| account.uses_budget())
+        let account = &self.requests.account;
+        Some((account.held().saturating_sub(done), is_moving)).filter(|_| account.uses_total())
     }
 
     /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
@@ -257,9 +259,9 @@ impl Connection {
         while self.requests.has_room()
             && let Some(size) = frame::size_of_first(&self.input[taken..], shared.max_bytes)?
         {
-            // The whole request is charged before it is read. Otherwise parts of requests could use up the budget.
+            // The whole request is charged before it is read. Otherwise parts of requests could use up the memory.
             let (charge, since) = self.admitted.take().unzip();
-            let Some(charge) = charge.or_else(|| self.requests.admit(size)) else {
+            let Some(charge) = charge.or_else(|| self.requests.admit(size, &shared.control)) else {
                 self.is_throttled = true;
                 break;
             };
@@ -283,7 +285,7 @@ impl Connection {
         self.is_incomplete = has_rest && self.may_read();
         if taken > 0 {
             self.input
-                .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.bytes()) + 2 * KEPT_BYTES);
+                .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.amount()) + 2 * KEPT_BYTES);
         }
         Ok(taken > 0)
     }
@@ -301,7 +303,7 @@ impl Connection {
     }
 
     fn report_forbidden(&self, needs: Role, shared: &Shared) {
-        shared.control.count_forbidden();
+        shared.control.forbidden.fetch_add(1, Ordering::Relaxed);
         let caller = self.socket.peer_addr().map_or_else(|_| "a caller".to_owned(), |from| from.to_string());
         raise!(
             shared.conditions,

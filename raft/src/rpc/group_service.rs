@@ -1,12 +1,20 @@
 //! Serves the requests to a group, with its replica on this server, or else by forwarding them.
 
-use std::{any::Any, future::poll_fn, sync::Arc, task::Poll, time::Duration};
+#![expect(clippy::wildcard_enum_match_arm, reason = "only commands and reads contain data of the user")]
+
+use std::{
+    any::Any,
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
 
 use super::{
-    admission::Throttle,
-    lanes::{Permit, RequestKind},
+    admission::{Permit, RequestKind, Throttle},
     requests::Serving,
 };
 use crate::{
@@ -15,8 +23,10 @@ use crate::{
     consensus::NodeId,
     env::Instant,
     group::GroupId,
-    protocol::{GroupRequest, Read, ReadResult, Reason, Reply, Response, to_json},
-    replica::{NextChange, ReadOptions, Replica},
+    protocol::{
+        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reason, Reply, Response, reply_size, to_json,
+    },
+    replica::{NextChange, ReadFailure, ReadOptions, Replica},
     runtime::{Completion, Consistency, Outcome, Ticket},
     sessions::SessionResponse,
     task::{timeout, until},
@@ -29,6 +39,17 @@ pub(super) const HEAD_BYTES: usize = 64;
 /// A read is refused if the state machine has not begun it after this time, so that the client can try another server.
 /// This one may be cut off, or its state machine may hang. A read that has begun has no timeout.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A read that needs a leader is refused after this time already if the replica knows none. So the reads leave a leader that
+/// is cut off when it steps down, which is about when the others elect the next one.
+const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// A read that has begun behind others of its connection is refused as busy if the state machine gets to it only after this time.
+/// Otherwise a window of slow reads could keep the reads of all other connections until their timeouts.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reads of a batch run one after the other without a break. After this time, the rest is left for the next request.
+const BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// The longest time for which a server holds back its response to [`GroupRequest::AwaitLeader`].
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -50,7 +71,7 @@ pub(super) fn serve(
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::queued((group, RequestKind::Lookup), move |_| async move {
+            Serving::queued((group, RequestKind::Lookup), 1, move |_| async move {
                 let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
                 Serving::Ready(Response::Routing(cluster.routing(group)))
             })
@@ -63,14 +84,19 @@ pub(super) fn serve(
             }
         }
         (_, None) => Serving::Ready(cluster.no_replica(group)),
-        (GroupRequest::Propose(command), Some(replica)) => Serving::queued((group, RequestKind::Command), {
+        (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
             let service = service(replica);
-            |permit| service.propose(command, permit)
-        }),
-        (GroupRequest::Read { read, consistency, in_background }, Some(replica)) => {
-            let (options, watch_end) =
-                (ReadOptions { consistency, in_background }, Instant::now() + Read::WATCH_TIMEOUT);
-            PendingRead { service: service(replica), read, options, watch_end }.queue()
+            Serving::queued((group, RequestKind::Command), commands.len(), |permit| {
+                service.propose(commands, permit)
+            })
+        }
+        (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
+            let is_watch = matches!(reads[..], [Read::Watch { .. }]);
+            let (options, watch_end) = (
+                ReadOptions { consistency, in_background },
+                is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT),
+            );
+            PendingRead { service: service(replica), reads, options, watch_end }.queue()
         }
         (GroupRequest::TransferLeader { to }, Some(replica)) => {
             let cluster = Arc::clone(cluster);
@@ -93,121 +119,142 @@ struct GroupService {
     max_bytes: usize,
 }
 
-/// A read between its attempts.
+/// A batch of reads, or a watch between its checks.
 struct PendingRead {
     service: GroupService,
-    read: Read,
+    reads: Vec<Read>,
     options: ReadOptions,
-    /// When a watch is answered although nothing has changed.
-    watch_end: Instant,
+    /// If this is a watch, when it is answered although nothing has changed.
+    watch_end: Option<Instant>,
 }
 
 impl GroupService {
-    async fn propose(self, command: Bytes, permit: Arc<Permit>) -> Serving {
-        let outcome =
-            charged(self.replica.propose(command), Response::Applied, &permit, self.max_bytes).await;
-        let response = self.cluster.response_of(outcome, |response| unknown_if_dropped(response, &permit));
-        if self.replica.node.is_congested() {
-            permit.on_congestion();
+    /// Proposes the commands at once, unless the server's window is smaller than a batch.
+    async fn propose(self, mut commands: Vec<Bytes>, permit: Arc<Permit>) -> Serving {
+        let mut replies = Vec::new();
+        while !commands.is_empty() {
+            let rest = commands.split_off(commands.len().min(permit.control.narrow_window()));
+            let ticket = self.replica.propose(std::mem::replace(&mut commands, rest));
+            let outcome = charged(ticket, Response::Applied, &permit, self.max_bytes).await;
+            match self.cluster.response_of(outcome, |response| response) {
+                Response::Applied(mut part) => replies.append(&mut part),
+                failure if replies.is_empty() => return Serving::Ready(failure),
+                _ => break,
+            }
         }
-        respond(response, &permit)
+        Serving::Ready(Response::Applied(replies))
     }
 }
 
 impl PendingRead {
     fn queue(self) -> Serving {
-        let kind = match self.read {
-            Read::Query(_) => RequestKind::Query,
-            Read::Watch { .. } => RequestKind::Watch,
-            Read::State => RequestKind::State,
-        };
-        Serving::queued((self.service.replica.group, kind), |permit| self.attempt(permit))
+        let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
+        let queued = Instant::now();
+        Serving::queued((self.service.replica.group, kind), self.reads.len(), move |permit| {
+            self.attempt(queued, permit)
+        })
     }
 
-    async fn attempt(mut self, permit: Arc<Permit>) -> Serving {
-        let GroupService { cluster, replica, max_bytes } = &self.service;
-        let (watcher, change) = matches!(self.read, Read::Watch { .. }).then(NextChange::new).unzip();
-        // If the connection is closed meanwhile, the read does not run.
-        let (own, max_bytes) = (Arc::downgrade(&permit), *max_bytes);
-        let evaluate = replica.evaluator(self.read.clone(), max_bytes.saturating_sub(HEAD_BYTES));
-        let run = move |state: &dyn Any| {
-            let permit = own.upgrade()?;
-            let result = permit.read(|| evaluate(state))?;
-            charge(Response::Read { result, index: 0 }, &permit, max_bytes)
-        };
-        let deadline = Instant::now() + READ_START_TIMEOUT;
-        // This needs no timer, because the connection polls all reads in each tick.
-        let cancelled = poll_fn(|_| {
-            if Instant::now() >= deadline && permit.cancel() { Poll::Ready(()) } else { Poll::Pending }
-        });
-        let Some(outcome) = until(cancelled, replica.run_read(self.options, watcher, run)).await else {
-            return Serving::Ready(Response::refused(Reason::ReadTimeout));
-        };
-        if replica.node.is_congested() {
-            permit.on_congestion();
+    async fn attempt(mut self, queued: Instant, permit: Arc<Permit>) -> Serving {
+        if queued.elapsed() >= READ_START_TIMEOUT {
+            return Serving::Ready(busy(&permit));
         }
+        let GroupService { cluster, replica, max_bytes } = &self.service;
+        let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
+        // If the connection is closed meanwhile, the reads do not run.
+        let (own, max_bytes) = (Arc::downgrade(&permit), max_bytes.saturating_sub(HEAD_BYTES));
+        let reads: Vec<_> =
+            self.reads.iter().map(|read| replica.evaluator(read.clone(), max_bytes)).collect();
+        let begun = Instant::now();
+        let run = move |state: &dyn Any| {
+            let is_due = |permit: &Permit| permit.is_first || begun.elapsed() < BACKLOG_TIMEOUT;
+            let permit = own.upgrade().filter(|permit| permit.begin_read() && is_due(permit));
+            permit.map_or(Vec::new(), |permit| evaluate(&reads, state, &permit, max_bytes))
+        };
+        let needs_leader = matches!(self.options.consistency, Consistency::Linearizable | Consistency::Lease);
+        let is_late = |waited| {
+            waited >= READ_START_TIMEOUT
+                || (waited >= NO_LEADER_TIMEOUT
+                    && needs_leader
+                    && replica.node.status().core.leader.is_none())
+        };
+        // This needs no timer, because the connection polls its requests in each tick.
+        let cancelled = poll_fn(|_| {
+            if is_late(begun.elapsed()) && permit.cancel() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
+            Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
+            Some(refused) => return Serving::Ready(cluster.response_of(refused, |_| Response::Unknown)),
+            None => return Serving::Ready(Response::refused(Reason::ReadTimeout)),
+        };
         // The state was current enough, and it never goes back.
         self.options.consistency = Consistency::Local;
-        let result = match (outcome, change) {
-            (
-                Outcome::Applied(Ok(Some(Response::Read { result: ReadResult::Unchanged, .. }))),
-                Some(change),
-            ) => {
-                return Serving::Waiting(Box::pin(self.await_change(change)));
+        match (&results[..], change.zip(self.watch_end)) {
+            ([], _) => Serving::Ready(busy(&permit)),
+            ([ReadResult::Unchanged], Some((change, end))) => {
+                Serving::Waiting(Box::pin(self.await_change(change, end)))
             }
-            (Outcome::Applied(Ok(Some(Response::Read { result, .. }))), _) => result,
-            (Outcome::Applied(Ok(_)), _) => {
-                permit.on_throttled(Throttle::Deferred);
-                return self.queue();
-            }
-            (Outcome::Applied(Err(failure)), _) => failure.into(),
-            (refused, _) => return respond(cluster.response_of(refused, |_| Response::Unknown), &permit),
-        };
-        self.answer(result)
+            _ => self.answer(results),
+        }
     }
 
-    async fn await_change(self, change: NextChange) -> Serving {
-        match timeout(self.watch_end - Instant::now(), change.wait()).await {
+    async fn await_change(self, change: NextChange, end: Instant) -> Serving {
+        match timeout(end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
             Some(refused) => {
                 Serving::Ready(self.service.cluster.response_of(refused, |()| Response::Unknown))
             }
-            None => self.answer(ReadResult::Unchanged),
+            None => self.answer(vec![ReadResult::Unchanged]),
         }
     }
 
-    fn answer(&self, result: ReadResult) -> Serving {
-        Serving::Ready(Response::Read { result, index: self.service.replica.node.last_applied().0 })
+    fn answer(&self, results: Vec<ReadResult>) -> Serving {
+        Serving::Ready(Response::Read { results, index: self.service.replica.node.last_applied().0 })
     }
 }
 
-/// Serves a command or a read with the replica on another server.
-fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> Serving {
-    let kind = match &request {
-        GroupRequest::Read { read: Read::Query(_), .. } => RequestKind::Query,
-        GroupRequest::Read { read: Read::Watch { .. }, .. } => RequestKind::ForwardedWatch,
-        GroupRequest::Read { read: Read::State, .. } => RequestKind::State,
-        GroupRequest::Propose(_)
-        | GroupRequest::Routing
-        | GroupRequest::AwaitLeader
-        | GroupRequest::TransferLeader { .. }
-        | GroupRequest::Skip { .. }
-        | GroupRequest::Report => RequestKind::Command,
-    };
-    Serving::queued((group, kind), move |permit| async move {
-        let sent = forwarder.forward(group, request.clone());
-        match charged(sent, |response| response, &permit, max_bytes).await.applied() {
-            Some(None) if kind.is_read() => {
-                permit.on_throttled(Throttle::Deferred);
-                forward(forwarder, group, request, max_bytes)
+/// Returns the results of as many of the first reads as there are time and room for.
+fn evaluate(
+    reads: &[impl Fn(&dyn Any) -> ReadResult],
+    state: &dyn Any,
+    permit: &Permit,
+    max: usize,
+) -> Vec<ReadResult> {
+    let (begin, mut results, mut bytes) = (Instant::now(), Vec::with_capacity(reads.len()), 0);
+    for read in reads {
+        let result = match catch_unwind(AssertUnwindSafe(|| read(state))) {
+            Ok(result) if result.size() > max => {
+                ReadResult::Failed(EncodingError::TooLarge { max }.to_string())
             }
-            Some(response) => respond(unknown_if_dropped(response, &permit), &permit),
-            None => Serving::Ready(Response::Unknown),
+            result => result.unwrap_or_else(|payload| ReadFailure::Panicked(payload).into()),
+        };
+        bytes += result.size() + HEAD_BYTES;
+        if (bytes > max && !results.is_empty()) || !permit.charge_reply(result.size()) {
+            break;
         }
+        results.push(result);
+        if bytes >= BATCH_BYTES || begin.elapsed() >= BATCH_TIME {
+            break;
+        }
+    }
+    results
+}
+
+/// Serves commands or reads with the replica on another server.
+fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> Serving {
+    let (kind, count) = match &request {
+        _ if request.is_watch() => (RequestKind::ForwardedWatch, 1),
+        GroupRequest::Read { reads, .. } => (RequestKind::Read, reads.0.len()),
+        GroupRequest::Propose(commands) => (RequestKind::Command, commands.0.len()),
+        _ => (RequestKind::Control, 1),
+    };
+    Serving::queued((group, kind), count, move |permit| async move {
+        let response = charged(forwarder.forward(group, request), |response| response, &permit, max_bytes);
+        Serving::Ready(response.await.applied().unwrap_or(Response::Unknown))
     })
 }
 
-/// Returns a ticket for the response that `convert` makes of a result, which is `None` if it does not fit into the budget.
+/// Returns a ticket for the response that `convert` makes of a result.
 ///
 /// The thread that produces the result charges it. The connection may take it much later, if its client does not read.
 fn charged<T: 'static>(
@@ -215,11 +262,12 @@ fn charged<T: 'static>(
     convert: fn(T) -> Response,
     permit: &Arc<Permit>,
     max_bytes: usize,
-) -> Ticket<Option<Response>> {
+) -> Ticket<Response> {
     let ((mut completion, charged), permit) = (Completion::ticket(), Arc::clone(permit));
     completion.mark_in_doubt();
     ticket.on_done(move |outcome| {
-        let outcome = outcome.map(|result| charge(convert(result), &permit, max_bytes));
+        let outcome =
+            outcome.map(|result| charge(convert(result), &permit, max_bytes.saturating_sub(HEAD_BYTES)));
         // The connection must hold the last reference, so that it notices when the charges are released.
         drop(permit);
         completion.complete(outcome);
@@ -227,38 +275,33 @@ fn charged<T: 'static>(
     charged
 }
 
-/// Charges the user's data in a response, or replaces them with an error if they do not fit into a message. Returns `None` if
-/// they do not fit into the budget.
-#[expect(clippy::wildcard_enum_match_arm, reason = "no other response contains data of the user")]
-fn charge(response: Response, permit: &Permit, max_bytes: usize) -> Option<Response> {
-    let max = max_bytes.saturating_sub(HEAD_BYTES);
-    let too_large = || EncodingError::TooLarge { max }.to_string();
-    let (bytes, response) = match response {
-        Response::Applied(SessionResponse::Applied(Reply::User(reply))) if reply.len() > max => {
-            (0, Response::Applied(SessionResponse::Applied(Reply::NotEncoded(too_large()))))
+/// Charges the user's data in a response. Leaves out what does not fit into a message, or into the memory for clients.
+fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
+    match &mut response {
+        Response::Applied(replies) => {
+            for reply in replies {
+                let bytes = reply_size(reply.as_ref());
+                if bytes > max {
+                    let reason = EncodingError::TooLarge { max }.to_string();
+                    *reply = Some(SessionResponse::Applied(Reply::NotEncoded(reason)));
+                } else if !permit.charge_reply(bytes) {
+                    // The client sends the command again, and its session returns the stored reply.
+                    permit.control.count(Throttle::ReplyDropped);
+                    *reply = None;
+                }
+            }
         }
-        Response::Read { result: ReadResult::Value(value), index } if value.len() > max => {
-            (0, Response::Read { result: ReadResult::Failed(too_large()), index })
+        Response::Read { results, .. }
+            if !permit.charge_reply(results.iter().map(ReadResult::size).sum()) =>
+        {
+            return busy(permit);
         }
-        Response::Applied(SessionResponse::Applied(Reply::User(ref reply))) => (reply.len(), response),
-        Response::Read { result: ReadResult::Value(ref value), .. } => (value.len(), response),
-        _ => (0, response),
-    };
-    permit.charge_reply(bytes).then_some(response)
-}
-
-/// If the reply to a command was dropped, has the client send the command again. Its session then returns the stored reply.
-fn unknown_if_dropped(response: Option<Response>, permit: &Permit) -> Response {
-    response.unwrap_or_else(|| {
-        permit.on_throttled(Throttle::ReplyDropped);
-        Response::Unknown
-    })
-}
-
-/// Ends a request. A refusal because of overload narrows the window of its lane.
-fn respond(response: Response, permit: &Permit) -> Serving {
-    if matches!(response, Response::Refused { reason: Reason::Busy | Reason::RefusedByLeader, .. }) {
-        permit.on_congestion();
+        _ => {}
     }
-    Serving::Ready(response)
+    response
+}
+
+fn busy(permit: &Permit) -> Response {
+    permit.control.count(Throttle::Refused);
+    Response::refused(Reason::Busy)
 }

@@ -14,7 +14,6 @@ use slog::{debug, error};
 use super::{
     Shared,
     admission::Throttle,
-    budget::{Account, Budget},
     connection::{Connection, Next},
     requests::Requests,
     wakeups::Wakeups,
@@ -174,8 +173,12 @@ impl IoThread {
             self.next_number += 1;
             match self.poll.register(&client.socket, number) {
                 Ok(()) => {
-                    let requests =
-                        Requests::new(number, Arc::clone(&self.queue.wakeups), &self.shared.control);
+                    let requests = Requests::new(
+                        number,
+                        Arc::clone(&self.queue.wakeups),
+                        &self.shared.control,
+                        self.shared.max_bytes,
+                    );
                     self.connections.insert(number, Connection::new(client, requests));
                     ready.push(number);
                 }
@@ -226,24 +229,28 @@ impl IoThread {
     /// Returns whether there was one with a weaker role, or one that uses more than its guaranteed bytes.
     fn displace(&mut self, role: Role) -> bool {
         let rank = |(number, connection): (&usize, &Connection)| {
-            let accounts = [&connection.requests.request_account, &connection.requests.reply_account];
-            let is_greedy = connection.role == role && accounts.iter().any(|account| account.uses_budget());
-            let held: usize = accounts.iter().map(|account| account.held()).sum();
-            (connection.role < role || is_greedy).then_some((Reverse(connection.role), held, *number))
+            let account = &connection.requests.account;
+            let is_greedy = connection.role == role && account.uses_total();
+            (connection.role < role || is_greedy).then_some((
+                Reverse(connection.role),
+                account.held(),
+                *number,
+            ))
         };
         let first = self.connections.iter().filter(|_| role > Role::Client).filter_map(rank).max();
         first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes slow connections if others wait for their bytes of `budget`. Returns whether any wait.
+    /// Closes slow connections while all connections hold so much memory that no request is read. Returns whether they do.
     ///
     /// Those go first that are furthest from the end of their transfers. The last one stays if it moves at all. Otherwise
     /// clients on slow links could displace each other for ever.
-    fn reclaim(&mut self, budget: &Budget, account: fn(&Requests) -> &Account, now: Instant) -> bool {
-        let Some(mut shortage) = budget.shortage() else { return false };
-        let lag_of = |(number, connection): (&usize, &Connection)| {
-            Some((connection.lag(account(&connection.requests), now)?, *number))
-        };
+    fn reclaim(&mut self, now: Instant) -> bool {
+        let mut shortage = self.shared.control.excess();
+        if shortage == 0 {
+            return false;
+        }
+        let lag_of = |(number, connection): (&usize, &Connection)| Some((connection.lag(now)?, *number));
         let mut slow: Vec<_> = self.connections.iter().filter_map(lag_of).collect();
         slow.sort_unstable();
         while shortage > 0
@@ -252,7 +259,7 @@ impl IoThread {
         {
             debug!(
                 self.shared.conditions.logger(),
-                "closing the connection of a client: it is slow, and others need its memory"
+                "closing the connection of a client: it is slow, and the connections hold too much memory"
             );
             self.connections.remove(&number);
             self.shared.control.count(Throttle::Disconnected);
@@ -263,9 +270,8 @@ impl IoThread {
 
     /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
-        let control = Arc::clone(&self.shared.control);
-        let lacks_memory = self.reclaim(&control.requests, |requests| &requests.request_account, now)
-            | self.reclaim(&control.replies, |requests| &requests.reply_account, now);
+        self.shared.control.sweep();
+        let lacks_memory = self.reclaim(now);
         if lacks_memory || self.connections.values().any(|connection| connection.requests.is_overloaded()) {
             raise!(
                 self.shared.conditions,

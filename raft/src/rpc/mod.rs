@@ -10,21 +10,18 @@
 //!
 //! The resources that a client can use are limited:
 //!
-//! - Requests and replies count against [budgets](budget) in bytes. A request has a maximum size, and its bytes must not
-//!   stop for more than a minute.
-//! - The requests of a connection wait in its [lanes] until it is their turn.
+//! - Requests wait for their turn and for memory: see [`admission`]. A request has a maximum size, and its bytes must not stop
+//!   for more than a minute.
 //! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing, it is closed
-//!   after ten seconds, or after one second if other connections need its memory.
+//!   after ten seconds, or after one second if the connections hold too much memory.
 //! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
 //!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
 
 mod admission;
-mod budget;
 mod connection;
 mod downloads;
 mod group_service;
 mod io_thread;
-mod lanes;
 mod operations;
 mod repair;
 mod requests;

@@ -1,7 +1,7 @@
 //! The requests of one connection that are in progress.
 //!
-//! A request is charged to the [budget](super::budget) before it is read, and its response until it is sent. In between, it
-//! waits for its turn in a [lane](super::lanes). Each response is sent as soon as it is ready, so a slow request delays no
+//! A request is [charged](super::admission) before it is read, and its response until it is sent. In between, it
+//! waits for its turn in a lane. Each response is sent as soon as it is ready, so a slow request delays no
 //! other one.
 
 use std::{
@@ -14,14 +14,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    admission::AdmissionControl,
-    budget::{Account, Charge, Reservation},
-    lanes::{LaneId, Lanes, Permit, RequestKind},
+    admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind},
+    group_service::HEAD_BYTES,
     wakeups::Wakeups,
 };
 use crate::{
     group::GroupId,
-    protocol::{self, Reason, Request, Response},
+    protocol::{self, BATCH_BYTES, Request, Response, batch_len, reply_size},
     task::BoxFuture,
     transport::tcp::frame::{self, Kind},
 };
@@ -61,8 +60,8 @@ impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
 /// The next step of a request.
 pub(crate) enum Serving {
     Ready(Response),
-    /// The request waits for a permit of this lane.
-    Queued(LaneId, Work),
+    /// The request waits for a permit of this lane, for this number of commands or reads.
+    Queued(LaneId, usize, Work),
     /// The request waits for something that costs nothing, such as a change of the state.
     Waiting(BoxFuture<Serving>),
 }
@@ -73,14 +72,15 @@ type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<Serving> + Send>;
 impl Serving {
     /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
-        Self::queued((GroupId::MAIN, RequestKind::Control), |_| async { Self::Ready(response.await) })
+        Self::queued((GroupId::MAIN, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
     }
 
     pub(super) fn queued<F: Future<Output = Self> + Send + 'static>(
         lane: LaneId,
+        count: usize,
         work: impl FnOnce(Arc<Permit>) -> F + Send + 'static,
     ) -> Self {
-        Self::Queued(lane, Box::new(|permit| Box::pin(work(permit))))
+        Self::Queued(lane, count, Box::new(|permit| Box::pin(work(permit))))
     }
 }
 
@@ -105,12 +105,9 @@ struct Task {
 pub(super) struct Requests {
     connection: usize,
     wakeups: Arc<Wakeups>,
-    /// Has the connection run, when a budget has room for it.
-    waker: Waker,
-    pub(super) request_account: Arc<Account>,
-    pub(super) reply_account: Arc<Account>,
-    /// The place in line of the request that is read next.
-    reservation: Reservation,
+    /// The size of the largest response.
+    max_bytes: usize,
+    pub(super) account: Arc<Account>,
     lanes: Lanes<(Caller, Work)>,
     /// By their numbers. A client may use an id twice, so that cannot identify them.
     tasks: BTreeMap<u64, Task>,
@@ -126,23 +123,25 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(connection: usize, wakeups: Arc<Wakeups>, control: &Arc<AdmissionControl>) -> Self {
-        let reply_account = control.replies.account();
+    pub(super) fn new(
+        connection: usize,
+        wakeups: Arc<Wakeups>,
+        control: &Arc<AdmissionControl>,
+        max_bytes: usize,
+    ) -> Self {
+        let account = control.account();
         Self {
             connection,
-            // No task has this number.
-            waker: wakeups.waker(connection, 0),
             wakeups,
-            request_account: control.requests.account(),
-            reservation: Reservation::default(),
-            lanes: Lanes::new(Arc::clone(&reply_account), Arc::clone(control)),
+            max_bytes,
+            lanes: Lanes::new(Arc::clone(control)),
             tasks: BTreeMap::new(),
             next_number: 0,
             unanswered: 0,
             watches: 0,
             woken: VecDeque::new(),
-            output: (Vec::new(), reply_account.charge()),
-            reply_account,
+            output: (Vec::new(), account.charge(0)),
+            account,
         }
     }
 
@@ -171,13 +170,14 @@ impl Requests {
     }
 
     /// Returns the charge for a request of this size, if it may be read now.
-    pub(super) fn admit(&mut self, bytes: usize) -> Option<Charge> {
-        self.reservation.poll(&self.request_account, bytes + REQUEST_OVERHEAD, &self.waker)
+    pub(super) fn admit(&self, bytes: usize, control: &AdmissionControl) -> Option<Charge> {
+        control.admit(&self.account, bytes + REQUEST_OVERHEAD)
     }
 
     /// Adds the request with this id.
     pub(super) fn add(&mut self, id: u64, charge: Charge, serving: Serving) {
-        let is_watch = matches!(&serving, Serving::Queued((_, kind), _) if kind.is_watch());
+        let is_watch =
+            matches!(&serving, Serving::Queued((_, RequestKind::Watch | RequestKind::ForwardedWatch), ..));
         self.unanswered += 1;
         self.watches += usize::from(is_watch);
         self.advance(Caller { id, is_watch }, Arc::new(charge), serving);
@@ -192,15 +192,14 @@ impl Requests {
         self.woken.push_back(number);
     }
 
-    /// Refuses the reads that have waited for too long. Has the others polled again, so that they can check their timeouts
-    /// without a timer. Returns whether there is anything to [poll](Self::poll).
+    /// Has the requests in flight polled again, so that reads can check their timeouts without a timer. Returns
+    /// whether there is anything to [poll](Self::poll).
     pub(super) fn tick(&mut self) -> bool {
-        for (caller, _) in self.lanes.tick() {
-            self.respond(caller, &Response::refused(Reason::Busy));
-        }
+        self.lanes.tick();
         if self.woken.is_empty() {
-            let is_read = |task: &Task| task.permit.as_ref().is_some_and(|permit| permit.lane.1.is_read());
-            self.woken.extend(self.tasks.iter().filter(|(_, task)| is_read(task)).map(|(number, _)| *number));
+            self.woken.extend(
+                self.tasks.iter().filter(|(_, task)| task.permit.is_some()).map(|(number, _)| *number),
+            );
         }
         !self.is_empty() || !self.output.0.is_empty()
     }
@@ -223,12 +222,10 @@ impl Requests {
             if let Poll::Ready(serving) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
                 && let Some(Task { caller, charge, permit, .. }) = self.tasks.remove(&number)
             {
-                permit.iter().for_each(|permit| self.lanes.end(permit));
                 self.advance(caller, charge, serving);
-                if !self.has_room() {
-                    // The reply is large. Its bytes must not seem to be free when the permit is dropped.
-                    self.output.1.grow(self.output.0.len());
-                }
+                // The bytes of the reply must not seem to be free when the permit is dropped.
+                self.output.1.set(self.output.0.len());
+                drop(permit);
             }
         }
         polls > 0
@@ -239,15 +236,15 @@ impl Requests {
         if self.output.0.is_empty() {
             return None;
         }
-        let (frames, mut charge) = mem::replace(&mut self.output, (Vec::new(), self.reply_account.charge()));
-        charge.grow(frames.len());
+        let (frames, mut charge) = mem::replace(&mut self.output, (Vec::new(), self.account.charge(0)));
+        charge.set(frames.len());
         Some((frames.into(), charge))
     }
 
     fn advance(&mut self, caller: Caller, charge: Arc<Charge>, serving: Serving) {
         match serving {
-            Serving::Ready(response) => self.respond(caller, &response),
-            Serving::Queued(lane, work) => self.lanes.push(lane, (caller, work), charge),
+            Serving::Ready(response) => self.respond(caller, response),
+            Serving::Queued(lane, count, work) => self.lanes.push(lane, count, (caller, work), charge),
             Serving::Waiting(future) => {
                 let number = self.spawn(caller, charge, None, future);
                 self.woken.push_back(number);
@@ -257,7 +254,7 @@ impl Requests {
 
     /// Begins the next request whose turn it is, and returns the number of its task.
     fn begin_next(&mut self) -> Option<u64> {
-        let ((caller, work), permit) = self.lanes.begin(&self.waker)?;
+        let ((caller, work), permit) = self.lanes.begin()?;
         let future = work(Arc::clone(&permit));
         Some(self.spawn(caller, Arc::clone(&permit.request), Some(permit), future))
     }
@@ -275,9 +272,18 @@ impl Requests {
         self.next_number
     }
 
-    fn respond(&mut self, caller: Caller, response: &Response) {
+    fn respond(&mut self, caller: Caller, mut response: Response) {
         self.unanswered -= 1;
         self.watches -= usize::from(caller.is_watch);
-        self.put(caller.id, response);
+        if let Response::Applied(replies) = &mut response {
+            let max_bytes = self.max_bytes.min(BATCH_BYTES);
+            while let count =
+                batch_len(replies.iter().map(|reply| reply_size(reply.as_ref()) + HEAD_BYTES), max_bytes)
+                && count < replies.len()
+            {
+                self.put(caller.id, &Response::Partial(replies.drain(..count).collect()));
+            }
+        }
+        self.put(caller.id, &response);
     }
 }

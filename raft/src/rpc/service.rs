@@ -3,9 +3,9 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use super::{
+    admission::RequestKind,
     downloads::Downloads,
     group_service::{self, HEAD_BYTES},
-    lanes::RequestKind,
     operations::RemoteOperations,
     repair::RepairService,
     requests::{Service, Serving},
@@ -57,7 +57,7 @@ impl Service for RpcService {
             }
             Request::FindGroup { name, must_exist } => {
                 let lookup = find_group(shared(), name, must_exist);
-                return Serving::queued((GroupId::MAIN, RequestKind::Lookup), |_| async {
+                return Serving::queued((GroupId::MAIN, RequestKind::Lookup), 1, |_| async {
                     Serving::Ready(lookup.await)
                 });
             }

@@ -67,7 +67,7 @@ pub(crate) use self::{
         wait_for_descriptor,
     },
     error::panic_message,
-    request::ticket::{Completion, call},
+    request::ticket::{Completion, WakeUp, call},
     thread_role::ThreadRole,
     validate::free_descriptors,
 };

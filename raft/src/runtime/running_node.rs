@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
@@ -201,9 +201,7 @@ impl RunningNode {
         }
     }
 
-    /// Tells the handles whether the node is congested, and also its whole status if that `is_due`.
     pub(super) fn publish(&self, is_due: bool) {
-        self.shared.is_congested.store(self.driver.is_congested(), Ordering::Relaxed);
         if is_due {
             self.shared
                 .publish(NodeStatus { is_quiesced: self.quiescence.is_quiesced(), ..self.driver.status() });

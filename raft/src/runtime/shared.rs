@@ -38,8 +38,6 @@ pub(crate) struct Shared {
     /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
     pub(super) notifier: Notifier,
     pub(super) activity: Arc<Activity>,
-    /// See [`Handle::is_congested`](crate::Handle::is_congested).
-    pub(super) is_congested: AtomicBool,
     wants_guard: AtomicBool,
     pub(super) metrics: Arc<NodeMetrics>,
     /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
@@ -98,7 +96,6 @@ impl Shared {
             stopped: OnceLock::new(),
             notifier: Notifier::default(),
             activity: Arc::clone(&driver.dispatch.activity),
-            is_congested: AtomicBool::new(false),
             wants_guard: AtomicBool::new(false),
             metrics,
             metric_sources: OnceLock::new(),

@@ -73,13 +73,13 @@ impl StateMachine for Journal {
 /// Returns the waiter of a client with one request, and its ticket.
 pub(super) fn one<T: Send + 'static>() -> (Waiter, Ticket<T>) {
     let (completion, ticket) = Completion::ticket();
-    (Waiter::new(1, |outcome| completion.fill(outcome.map(|mut all| all.remove(0)))), ticket)
+    (Waiter::new(1, |outcomes| completion.fill(outcomes.only())), ticket)
 }
 
 /// Returns the waiter of a client that has made `count` requests together, and its ticket.
 pub(super) fn many<T: Send + 'static>(count: usize) -> (Waiter, Ticket<Vec<T>>) {
     let (completion, ticket) = Completion::ticket();
-    (Waiter::new(count, |outcome| completion.fill(outcome)), ticket)
+    (Waiter::new(count, |outcomes| completion.fill(outcomes.all())), ticket)
 }
 
 pub(super) fn queue_of<J>(jobs: impl IntoIterator<Item = J>) -> JobQueue<J> {

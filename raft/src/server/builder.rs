@@ -69,15 +69,14 @@ pub struct ServerConfig {
     /// idle for longest. Default: the number of files that the process may open (`ulimit -n`), less those that the node
     /// needs, and at most 16,384.
     pub max_clients: Option<usize>,
-    /// The [budget](crate::guide::limits#overload) for the memory that the connections of clients use together, in bytes.
-    /// One half is for requests in progress, including watches, and the other for replies that were not sent yet. Default:
-    /// 256 MiB.
+    /// The [limit](crate::guide::limits#overload) for the memory that the connections of clients use together, in bytes. Above
+    /// half of it, no further requests are read, so that there is room for replies. Default: 256 MiB.
     ///
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
     /// their replies can use that much memory.
     pub max_client_bytes: usize,
-    /// The maximum number of commands of one connection that are in the log of a group, and not applied yet. While other
-    /// connections to this server use the group, the limit is a quarter of this. Default: 256. 0 means 1.
+    /// The maximum number of commands that this server has passed from clients to a group, and that are not applied yet. One
+    /// connection gets a quarter of this while others use the group, and may always have one request. Default: 256. 0 means 1.
     ///
     /// If this is too small, a busy client is slow: the group commits at most this many of its commands at a time. If it is
     /// too large, a burst of expensive commands [delays the other clients](crate::guide::limits#expensive-commands) for long.

@@ -19,7 +19,7 @@ use crate::{
         codec::{decode, encode},
     },
     protocol::{
-        AdminRequest, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
+        AdminRequest, Batch, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
         ReadResult, Reason, RepairRequest, ReplicaDigest, ReplicaSummary, Reply, Request, Response, Routing,
         VersionSupport,
     },
@@ -81,7 +81,7 @@ fn operations() -> Vec<AdminRequest> {
 
 fn requests() -> Vec<Request> {
     let mut requests = vec![
-        GroupRequest::Propose("command".into()).to(GROUP),
+        GroupRequest::Propose(Batch(vec!["command".into()])).to(GROUP),
         GroupRequest::Routing.to(GROUP),
         GroupRequest::AwaitLeader.to(GROUP),
         GroupRequest::TransferLeader { to: 1 }.to(GROUP),
@@ -107,7 +107,7 @@ fn requests() -> Vec<Request> {
         Request::Repair(RepairRequest::Snapshot { group: GROUP, least: 300 }),
         Request::JoinProgress,
         Request::CopyReplica { group: GROUP, after: 300 },
-        Request::Forwarded { group: GROUP, request: GroupRequest::Propose("command".into()) },
+        Request::Forwarded { group: GROUP, request: GroupRequest::Propose(Batch(vec!["command".into()])) },
     ];
     requests.extend(digest_steps().map(|request| Request::Digest {
         group: GROUP,
@@ -123,7 +123,12 @@ fn requests() -> Vec<Request> {
         (Read::State, Consistency::AtLeast(LogIndex(300))),
     ];
     requests.extend(reads.map(|(read, consistency)| {
-        GroupRequest::Read { read, consistency, in_background: consistency == Consistency::Local }.to(GROUP)
+        GroupRequest::Read {
+            reads: Batch(vec![read]),
+            consistency,
+            in_background: consistency == Consistency::Local,
+        }
+        .to(GROUP)
     }));
     requests.extend(operations().into_iter().map(|request| Request::Admin { id: 7, request }));
     let states = [
@@ -226,9 +231,12 @@ fn group_responses() -> Vec<Response> {
         has_replica: false,
         leads: false,
     })];
-    responses.extend(replies().into_iter().map(SessionResponse::Applied).map(Response::Applied));
-    responses.extend(of_sessions.map(Response::Applied));
-    responses.extend(results.map(|result| Response::Read { result, index: 300 }));
+    responses.extend(
+        replies().into_iter().map(SessionResponse::Applied).map(|reply| Response::Applied(vec![Some(reply)])),
+    );
+    responses.extend(of_sessions.map(|response| Response::Applied(vec![Some(response)])));
+    responses.push(Response::Partial(vec![None]));
+    responses.extend(results.map(|result| Response::Read { results: vec![result], index: 300 }));
     responses.extend(reasons.map(|reason| Response::Refused { reason, redirect: Some(address(2)) }));
     responses
 }

@@ -54,18 +54,6 @@ impl Default for SessionOptions {
 
 /// A command for a state machine in [`Sessions`](super::Sessions), as it is written to the log.
 ///
-/// A [`Session`](super::Session) creates these commands itself. If your program serves clients in other processes, let
-/// each client keep its session's id and sequence numbers, and create the commands here:
-///
-/// ```
-/// # use quorate::sessions::{SessionCommand, SessionId};
-/// # let session = SessionId { index: quorate::LogIndex(17), nonce: 0x5eed };
-/// let command = "transfer 10".into();
-/// let apply = SessionCommand::Apply { session, sequence: 5, first_outstanding: 4, command };
-/// let bytes = apply.encode(); // for Handle::propose
-/// assert_eq!(SessionCommand::decode(&bytes), Ok(apply));
-/// ```
-///
 /// # Bytes
 /// The first byte contains the format and the kind. The leader's [`Timestamp`] follows: the term and the milliseconds,
 /// each as eight bytes, little-endian. Clients leave these bytes zero, and the leader overwrites them. All other
@@ -150,15 +138,25 @@ impl SessionCommand {
                 encode(OPEN, &numbers, b"")
             }
             Self::Apply { session, sequence, first_outstanding, command } => {
-                // The first outstanding number is never greater than the command's own number, because the client waits
-                // for this command too.
-                let behind = sequence.saturating_sub(*first_outstanding);
-                encode(APPLY, &[session.index.0, session.nonce, *sequence, behind], command)
+                Self::encode_apply(*session, *sequence, *first_outstanding, command)
             }
             Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b""),
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
             Self::PassTime => encode(PASS_TIME, &[], b""),
         }
+    }
+
+    /// Encodes [`Apply`](Self::Apply) with these fields.
+    pub(crate) fn encode_apply(
+        session: SessionId,
+        sequence: u64,
+        first_outstanding: u64,
+        command: &[u8],
+    ) -> Bytes {
+        // The first outstanding number is never greater than the command's own number, because the client waits for this
+        // command too.
+        let behind = sequence.saturating_sub(first_outstanding);
+        encode(APPLY, &[session.index.0, session.nonce, sequence, behind], command)
     }
 
     /// Decodes a command. The part for the state machine is not copied: it shares the memory of `bytes`.

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Adds sessions to a state machine: see [the module](super).
+/// Adds sessions to a state machine (thesis, §6.3).
 ///
 /// Its commands are [`SessionCommand`]s. Queries are passed to the inner state machine.
 pub struct Sessions<S: StateMachine<Response: StoredResponse>> {

@@ -54,7 +54,7 @@ const PROBED_BYTES_MAX: usize = 64 << 20;
 const OTHER_VALUE: &str = "it is decoded as another value";
 
 /// Encodes a value, and verifies that decoding returns the same one. Programs need this only if they propose commands
-/// as bytes, for example through a [`Session`](crate::sessions::Session), or store values in a database.
+/// as bytes, for example through a [`Handle`](crate::Handle), or store values in a database.
 ///
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).

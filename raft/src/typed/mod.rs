@@ -1,9 +1,12 @@
 //! Replicates your own type, with typed commands and replies.
 //!
-//! ```
-//! use std::collections::VecDeque;
+//! A [`Server`](crate::Server) encodes commands for you, and applies each exactly once. With a bare [`Node`](crate::Node), you
+//! encode them yourself, and a command that you propose again may be applied again:
 //!
-//! use quorate::{Config, MemNetwork, MemStorage, Node, NodeId, Options, Replicated, typed::Typed};
+//! ```
+//! use std::{collections::VecDeque, time::Duration};
+//!
+//! use quorate::{Config, MemNetwork, MemStorage, Node, NodeId, Options, Replicated, typed::{self, Typed}};
 //! use serde::{Deserialize, Serialize};
 //! use slog::{Discard, Logger, o};
 //!
@@ -33,12 +36,14 @@
 //! let (id, state_machine) = (NodeId(1), Typed::<Queue>::default());
 //! let (storage, transport) = (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
 //! let logger = Logger::root(Discard, o!());
-//! let node = Node::start(Config::new(id, 1), Options::default(), state_machine, storage, transport, logger)?;
+//! let mut options = Options::default();
+//! options.request_timeout = Some(Duration::from_secs(10)); // commands wait for the first election
+//! let node = Node::start(Config::new(id, 1), options, state_machine, storage, transport, logger)?;
 //!
-//! let queue = node.handle().typed();
-//! queue.call(&Command::Add("paint the fence".into()))?;
-//! assert_eq!(queue.read(|queue| queue.0.len())?, 1);
-//! assert_eq!(queue.call(&Command::Take)?.as_deref(), Some("paint the fence"));
+//! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
+//! let (_add, take) = (propose(Command::Add("paint the fence".into()))?, propose(Command::Take)?);
+//! let reply = take.wait(Duration::from_secs(10))?.applied().ok_or("no leader")?;
+//! assert_eq!(reply.0.as_deref(), Some("paint the fence"));
 //! # Ok(())
 //! # }
 //! ```
@@ -95,25 +100,9 @@
 //! commands that it does not know. But if a newer leader has accepted such a command, the older nodes
 //! [stop](crate::runtime::StopReason::UnknownCommand) when it is committed, because their states would differ from then
 //! on. Nothing is lost: after the update, they apply the command and continue.
-//!
-//! # Exactly once
-//! With [`Sessions`], a command takes effect once even if it is sent several times. There, you [encode](encode())
-//! commands yourself, and a reply is a [`Stored`]. While a session stores a reply that cannot be encoded, snapshots fail.
-//!
-//! ```
-//! # use std::time::Duration;
-//! # use quorate::{Replicated, sessions::Session, typed::{self, Typed}};
-//! # fn example<R: Replicated>(session: &Session<Typed<R>>, command: &R::Command) -> Result<R::Reply, Box<dyn std::error::Error>> {
-//! let reply = session.call(typed::encode(command)?, Duration::from_secs(10))?.0;
-//! # Ok(reply)
-//! # }
-//! ```
-//!
-//! [`Sessions`]: crate::sessions::Sessions
-//! [`StateMachine`]: crate::StateMachine
 
+mod call_error;
 mod encoding;
-mod handle;
 mod on_disk;
 mod place;
 mod state;
@@ -128,9 +117,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 #[doc(no_inline)]
 pub use crate::state_machine::Commit;
+pub use call_error::CallError;
 pub use encoding::{Digest, EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{decode_new_command, encode_to_vec, encode_within};
-pub use handle::{CallError, TypedHandle};
 pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
 pub use state::State;
 pub use state_machine::{Query, Stored, Typed};

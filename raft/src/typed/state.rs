@@ -55,6 +55,9 @@ pub trait State: Clone + Send + 'static {
 pub trait MachineOf<R: State>:
     Sized + StateMachine<Response = Stored<R::Reply>, Query = Query<R::View>, Answer = ()>
 {
+    /// Whether the state is in a database.
+    const IS_ON_DISK: bool;
+
     /// Creates the state machine with `state`, which must be the same on all nodes. A durable state is stored in
     /// `place`.
     fn begin(state: R, place: Place) -> Result<Self, StateError>;
@@ -104,6 +107,8 @@ impl<R: Replicated> State for R {
 }
 
 impl<R: Replicated> MachineOf<R> for Typed<R> {
+    const IS_ON_DISK: bool = false;
+
     /// The state is in memory, so it does not use the directory.
     fn begin(state: R, _place: Place) -> Result<Self, StateError> {
         Ok(Self::new(state))

@@ -28,19 +28,17 @@ pub struct Typed<R> {
     state: R,
 }
 
-/// A reply of [`Replicated::apply`]. This wrapper lets [`Sessions`](crate::sessions::Sessions) store replies of any
-/// serde type.
+/// A reply of [`Replicated::apply`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stored<T>(pub T);
 
 /// A closure that reads the state on the state machine's thread.
 ///
-/// [`TypedHandle::read`](super::TypedHandle::read) creates one, and returns its result. If you make the query another
-/// way, for example through the handle of a node with sessions, the closure must pass on its result itself:
+/// The closure must pass on its result itself:
 ///
 /// ```
-/// # use quorate::{Handle, Replicated, sessions::Sessions, typed::{Query, Typed}};
-/// # fn example<R: Replicated>(handle: &Handle<Sessions<Typed<R>>>, count: impl Fn(&R) -> usize + Send + 'static) {
+/// # use quorate::{Handle, Replicated, typed::{Query, Typed}};
+/// # fn example<R: Replicated>(handle: &Handle<Typed<R>>, count: impl Fn(&R) -> usize + Send + 'static) {
 /// let (sender, receiver) = std::sync::mpsc::channel();
 /// let ticket = handle.query(Query::new(move |state| drop(sender.send(count(state)))));
 /// # drop((ticket, receiver));

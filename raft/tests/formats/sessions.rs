@@ -5,7 +5,7 @@ use std::{io::Read, time::Duration};
 use bytes::Bytes;
 use quorate::{
     LogIndex, RestoreError, SnapshotWriter, StateMachine, Term, Timestamp,
-    sessions::{SessionCommand, SessionId, SessionOptions, SessionResponse, Sessions},
+    internals::sessions::{SessionCommand, SessionId, SessionOptions, SessionResponse, Sessions},
 };
 
 use crate::files;

@@ -23,7 +23,6 @@ mod raw_node;
 mod roles;
 mod runtime;
 mod server;
-mod sessions;
 mod tcp;
 mod typed;
 mod wait;

@@ -157,7 +157,7 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
 }
 
 fn propose(request: u8, group: u8, command: &[u8]) -> Vec<u8> {
-    [&[1, request, group, 0][..], &number(command.len() as u64), command].concat()
+    [&[1, request, group, 0, 1][..], &number(command.len() as u64), command].concat()
 }
 
 /// Returns a few numbers, which also serve as variants, lengths and booleans.

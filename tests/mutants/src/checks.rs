@@ -42,13 +42,12 @@ const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 24] = [
+const CHECKS: [Check; 23] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
     Check { name: "core_unit", target: &["-p", "quorate-consensus", "--lib"], module: None },
     Check { name: "unit", target: &["-p", "quorate", "--all-features", "--lib"], module: None },
-    Check { name: "sessions", target: NODES, module: Some("sessions::") },
     Check { name: "runtime", target: NODES, module: Some("runtime::") },
     Check { name: "typed", target: NODES, module: Some("typed::") },
     Check { name: "failures", target: NODES, module: Some("failures::") },

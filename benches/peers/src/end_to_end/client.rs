@@ -1,37 +1,66 @@
 //! The clients of both stores, with the same methods.
 
 use quorate_examples::kv_store::{Command, Reply, Store};
+use tokio::task::JoinSet;
 
-use super::{etcd_api, failure::LoadError};
+use super::{etcd_api, failure::LoadError, quorate::Batches};
 
 /// A client. Clones share its connections.
 #[derive(Clone)]
 pub(super) enum Client {
-    Quorate(quorate::Client<Store>),
+    Quorate(quorate::Group<Batches>, quorate::Client<Store>),
     Etcd(etcd_api::Client),
 }
 
 impl Client {
     pub(super) async fn put(&mut self, key: String, value: String) -> Result<(), LoadError> {
         match self {
-            Self::Quorate(client) => {
-                match client.call_async(Command::Put { key, value, expires: None }).await? {
-                    Reply::Done => Ok(()),
-                    other => Err(LoadError::Unserved(format!("it replies {other:?} to a put"))),
-                }
+            Self::Quorate(_, client) => {
+                expect_done(&client.call_async(Command::Put { key, value, expires: None }).await?)
             }
             Self::Etcd(client) => Ok(client.put(key, value).await?),
         }
     }
 
+    /// Like [`put`](Self::put), but with our blocking call. The task needs a thread of its own.
+    pub(super) async fn put_blocking(&mut self, key: String, value: String) -> Result<(), LoadError> {
+        let Self::Quorate(_, client) = self else { return self.put(key, value).await };
+        expect_done(&client.call(Command::Put { key, value, expires: None })?)
+    }
+
+    /// Sets these keys: ours with one command, and etcd with as many requests at once.
+    pub(super) async fn put_all(&mut self, keys: Vec<String>, value: &str) -> Result<(), LoadError> {
+        let Self::Quorate(batches, _) = self else {
+            let put = |key| {
+                let (mut client, value) = (self.clone(), value.to_owned());
+                async move { client.put(key, value).await }
+            };
+            return keys.into_iter().map(put).collect::<JoinSet<_>>().join_all().await.into_iter().collect();
+        };
+        let put = |key| Command::Put { key, value: value.to_owned(), expires: None };
+        batches
+            .call_async(keys.into_iter().map(put).collect::<Vec<_>>())
+            .await?
+            .iter()
+            .try_for_each(expect_done)
+    }
+
     /// Reads a key linearizably, and returns the size of its value.
     pub(super) async fn read(&mut self, key: String) -> Result<Option<usize>, LoadError> {
         match self {
-            Self::Quorate(client) => match client.query_async(Command::Get { key }).await? {
+            Self::Quorate(_, client) => match client.query_async(Command::Get { key }).await? {
                 Reply::Value(value) => Ok(value.map(|value| value.len())),
                 other => Err(LoadError::Unserved(format!("it replies {other:?} to a read"))),
             },
             Self::Etcd(client) => Ok(client.read(key).await?.map(|value| value.len())),
         }
+    }
+}
+
+fn expect_done(reply: &Reply) -> Result<(), LoadError> {
+    if *reply == Reply::Done {
+        Ok(())
+    } else {
+        Err(LoadError::Unserved(format!("it replies {reply:?} to a put")))
     }
 }

@@ -9,12 +9,14 @@ use std::{
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use super::{client::Client, failure::LoadError};
 
 /// How much longer than planned a load may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+const BATCH: usize = 64;
 
 /// The keys and values of a store. All keys are written before anything is measured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +38,10 @@ impl Data {
 pub(super) enum Operation {
     /// Sets a key.
     Put,
+    /// The same, from a thread for each request in flight.
+    BlockingPut,
+    /// Sets [`BATCH`] keys with one command. Each key counts as a request.
+    BatchPut,
     /// Reads a key, linearizably.
     Read,
 }
@@ -78,8 +84,15 @@ impl Load {
     pub(super) async fn run(&self, client: &Client) -> Result<Measured, LoadError> {
         let keys = Arc::new(Mutex::new(Keys { random: Pcg64::seed_from_u64(self.seed), used: 0 }));
         let (begin, mut latencies) = (Instant::now(), Vec::new());
-        let mut tasks: JoinSet<_> =
-            (0..self.in_flight).map(|_| self.repeat(client.clone(), Arc::clone(&keys), begin)).collect();
+        let mut tasks = JoinSet::new();
+        for _ in (0..self.in_flight).step_by(if self.operation == Operation::BatchPut { BATCH } else { 1 }) {
+            let task = self.repeat(client.clone(), Arc::clone(&keys), begin);
+            if self.operation == Operation::BlockingPut {
+                tasks.spawn_blocking(|| Handle::current().block_on(task));
+            } else {
+                tasks.spawn(task);
+            }
+        }
         let limit = if let Extent::Time(time) = self.extent { time + TIMEOUT } else { TIMEOUT };
         while let Some(ended) = timeout(limit, tasks.join_next()).await? {
             latencies.extend(ended.map_err(io::Error::from)??);
@@ -101,6 +114,14 @@ impl Load {
             let sent = Instant::now();
             match self.operation {
                 Operation::Put => client.put(key, self.data.value()).await?,
+                Operation::BlockingPut => client.put_blocking(key, self.data.value()).await?,
+                Operation::BatchPut => {
+                    let more = (1..BATCH).map_while(|_| self.next_key(&keys, begin));
+                    let batch: Vec<_> = [key].into_iter().chain(more).collect();
+                    let others = batch.len() - 1;
+                    client.put_all(batch, &self.data.value()).await?;
+                    latencies.resize(latencies.len() + others, sent.elapsed());
+                }
                 Operation::Read if client.read(key).await? == Some(self.data.value_bytes) => {}
                 Operation::Read => return Err(LoadError::Unserved("a key has lost its value".to_owned())),
             }

@@ -6,6 +6,7 @@
 //!   acknowledged. Both stores run all the time, but only one is under load. Which one begins changes with each round.
 //! - **The same kind of client.** There is one client with one connection to the leader, which is what etcd is best at.
 //!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
+//!   In the case `blockingput`, each is a thread. In `batchput`, we get 64 puts in one command, and etcd does not.
 //! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
 //!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
 //!   `kv_server`, which keeps the keys in memory, and write a snapshot of them from time to time.
@@ -105,8 +106,16 @@ impl Case {
         let small =
             |operation| [1, 64, 256].map(|in_flight| Self::Load { operation, data: Data::SMALL, in_flight });
         let large = Self::Load { operation: Operation::Put, data: Data::LARGE, in_flight: 16 };
+        let (put, batch, blocking) = (Operation::Put, Operation::BatchPut, Operation::BlockingPut);
+        let more = [(put, 1_024), (batch, 256), (batch, 1_024), (blocking, 64)]
+            .map(|(operation, in_flight)| Self::Load { operation, data: Data::SMALL, in_flight });
         let failovers = [Signal::Kill, Signal::Term, Signal::Stop].map(Self::Failover);
-        small(Operation::Put).into_iter().chain([large]).chain(small(Operation::Read)).chain(failovers)
+        small(Operation::Put)
+            .into_iter()
+            .chain(more)
+            .chain([large])
+            .chain(small(Operation::Read))
+            .chain(failovers)
     }
 }
 

@@ -9,11 +9,12 @@ use std::{
 
 use clap::Args;
 use quorate::{
-    Server,
+    Replicated, Server,
     client::Admin,
     transport::tcp::{Role, Secret},
 };
 use quorate_examples::kv_store;
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
 
 use super::{
@@ -41,6 +42,23 @@ pub struct ServerProcess {
     cluster: Vec<String>,
 }
 
+/// The same store, with many commands in one. It shows the most that the library's own batches can achieve.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Batches(kv_store::Store);
+
+impl Batches {
+    const GROUP: &str = "batches";
+}
+
+impl Replicated for Batches {
+    type Command = Vec<kv_store::Command>;
+    type Reply = Vec<kv_store::Reply>;
+
+    fn apply(&mut self, commands: Self::Command) -> Self::Reply {
+        commands.into_iter().map(|command| self.0.apply(command)).collect()
+    }
+}
+
 impl ServerProcess {
     /// Runs the server until it gets a signal.
     ///
@@ -48,7 +66,9 @@ impl ServerProcess {
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
         let server = Server::open(&self.data).listen(&self.address).cluster(&self.cluster);
-        Ok(server.secret_file(&self.secret_file).start(kv_store::Store::default())?.run_until_signal()?)
+        let server = server.secret_file(&self.secret_file).start(kv_store::Store::default())?;
+        server.group(Batches::GROUP).start(Batches::default())?;
+        Ok(server.run_until_signal()?)
     }
 }
 
@@ -84,6 +104,7 @@ impl Store for Quorate {
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
         let addresses = self.addresses.iter().cycle().skip(server).take(SERVERS);
         let secret = self.secret.derive(Role::Client).map_err(io::Error::other)?;
-        Ok(Client::Quorate(quorate::Client::builder(addresses).secret(secret).connect()))
+        let client = quorate::Client::builder(addresses).secret(secret).connect();
+        Ok(Client::Quorate(client.group(Batches::GROUP), client))
     }
 }

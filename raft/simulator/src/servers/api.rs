@@ -36,6 +36,11 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
+/// Returns the number of commands of clients that a server passes to a group at a time.
+pub(super) fn client_window(plan: &Plan) -> usize {
+    [1, 8, 256][Random::new(plan.seed, "windows").index(3)]
+}
+
 /// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds, unless the
 /// checks of a user's workload would have to expect that.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
@@ -216,7 +221,7 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str), addres
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
-        config.max_client_commands = [1, 8, 256][Random::new(context.plan.seed, "windows").index(3)];
+        config.max_client_commands = client_window(&context.plan);
         config.disk.segment_bytes = nodes.segment_bytes;
         config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
     })

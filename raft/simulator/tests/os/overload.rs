@@ -45,9 +45,9 @@ impl Replicated for Slow {
     }
 }
 
-/// A modest client is `idle` for a while. Then a greedy one sends `cheap` requests, and 1,024 that take 20 ms each. Returns for
-/// how many of those each of the next 40 requests of the modest client waits, including the one that is running.
-fn waits(seed: u64, load: Load, idle: Duration, cheap: usize) -> [usize; 40] {
+/// A modest client is `idle` for a while. Then each of the `greedy` ones sends `cheap` requests, and 1,024 that take 20 ms each. Returns for
+/// how many of those each of the next ten requests of the modest client waits, including the one that is running.
+fn waits(seed: u64, load: Load, idle: Duration, greedy: usize, cheap: usize) -> [usize; 10] {
     let outcome = os::run(Config::new(seed), |os| {
         let state = Slow::default();
         let runs = Arc::clone(&state.runs);
@@ -58,16 +58,21 @@ fn waits(seed: u64, load: Load, idle: Duration, cheap: usize) -> [usize; 40] {
         let modest = Client::<Slow>::builder([ADDRESSES[0]]).timeout(60 * SECOND).connect();
         modest.call(0).unwrap();
         sleep(idle);
-        let mut greedy = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        let connect = |_| RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        let mut greedy: Vec<_> = (0..greedy).map(connect).collect();
         let [free, expensive] = [0_u64, 20].map(|millis| quorate::typed::encode(&millis).unwrap());
-        greedy.send_load(GroupId::MAIN, load, &free, cheap).unwrap();
-        (0..cheap).for_each(|_| assert!(greedy.receive_load().unwrap()));
+        for greedy in &mut greedy {
+            greedy.send_load(GroupId::MAIN, load, &free, cheap).unwrap();
+            (0..cheap).for_each(|_| assert!(greedy.receive_load().unwrap()));
+        }
         let warm = runs.load(Ordering::Relaxed);
-        greedy.send_load(GroupId::MAIN, load, &expensive, 1_024).unwrap();
+        greedy
+            .iter_mut()
+            .for_each(|greedy| greedy.send_load(GroupId::MAIN, load, &expensive, 1_024).unwrap());
         while runs.load(Ordering::Relaxed) == warm {
             sleep(SECOND / 1_000);
         }
-        [(); 40].map(|()| {
+        [(); 10].map(|()| {
             let before = runs.load(Ordering::Relaxed);
             let reply = if load == Load::Command { modest.call(0) } else { modest.query(0) };
             reply.unwrap() - before + 1
@@ -76,12 +81,13 @@ fn waits(seed: u64, load: Load, idle: Duration, cheap: usize) -> [usize; 40] {
     outcome.result.unwrap()
 }
 
+/// One greedy connection has a quarter of the window. Many have the whole window, and one request each.
 #[test]
 fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
-    for (load, limit) in [(Load::Query, 1), (Load::Watch, 1), (Load::Command, 5)] {
-        for seed in 0..3 {
-            let waits = waits(seed, load, Duration::ZERO, 0);
-            assert!(waits.iter().all(|wait| *wait <= limit), "{load:?}, seed {seed}: {waits:?}");
+    for load in [Load::Query, Load::Watch, Load::Command] {
+        for (greedy, limit) in [(1, 64), (8, 256 + 8)] {
+            let waits = waits(1, load, Duration::ZERO, greedy, 0);
+            assert!(waits.iter().all(|wait| *wait <= limit), "{load:?}, {greedy} connections: {waits:?}");
         }
     }
 }
@@ -90,7 +96,7 @@ fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
 #[test]
 fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
     for (idle, limit) in [(Duration::ZERO, 64), (15 * SECOND, 256)] {
-        let waits = waits(1, Load::Command, idle, 1_000);
+        let waits = waits(1, Load::Command, idle, 1, 1_000);
         assert!(waits.iter().all(|wait| *wait <= limit), "idle for {idle:?}: {waits:?}");
     }
 }

@@ -161,7 +161,7 @@ impl InFlight {
     ) -> Self {
         let (is_command, expected_at) = match request.for_group() {
             Some(GroupRequest::Propose(_)) => (true, now),
-            Some(GroupRequest::Read { read: Read::Watch { .. }, .. }) => (false, now + Read::WATCH_TIMEOUT),
+            Some(request) if request.is_watch() => (false, now + Read::WATCH_TIMEOUT),
             _ => (false, now),
         };
         Self { connection: Arc::clone(connection), is_command, expected_at, on_response }

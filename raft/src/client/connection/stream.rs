@@ -24,7 +24,7 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    protocol::{self, GroupRequest, Read, Request, Response},
+    protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
     runtime::{Consistency, Outcome, RefusalReason, UnknownReason},
     task::wake_after,
     transport::tcp::{
@@ -121,10 +121,9 @@ impl Outgoing {
         let mut frame = BytesMut::new();
         frame::put(&mut frame, Kind::Request, &protocol::encode(id, request));
         let (is_watch, has_index) = match request {
-            Request::Group { request: GroupRequest::Read { read, consistency, .. }, .. } => (
-                matches!(read, Read::Watch { .. }),
-                matches!(consistency, Consistency::AtLeast(LogIndex(1..))),
-            ),
+            Request::Group { request: request @ GroupRequest::Read { consistency, .. }, .. } => {
+                (request.is_watch(), matches!(consistency, Consistency::AtLeast(LogIndex(1..))))
+            }
             _ => (false, false),
         };
         let caller = Caller { bytes: frame.len(), is_watch, on_response };
@@ -246,7 +245,7 @@ impl Stream {
 
     /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
     pub(super) fn receive(&self, reading: Reading, on_members: impl Fn(Vec<String>)) {
-        let mut frames = FrameReader::new(reading, self.max_request_bytes);
+        let (mut frames, mut partial) = (FrameReader::new(reading, self.max_request_bytes), Replies::new());
         // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()
             && !self.is_outdated()
@@ -255,10 +254,20 @@ impl Stream {
                 continue;
             }
             let response = protocol::decode(&frame.body).filter(|_| frame.kind == Kind::Response);
-            let Some((id, Some(response))) = response else { break };
-            if let Response::Members(members) = response {
-                on_members(members);
-                continue;
+            let Some((id, Some(mut response))) = response else { break };
+            match &mut response {
+                Response::Members(members) => {
+                    on_members(mem::take(members));
+                    continue;
+                }
+                Response::Partial(replies) if partial.len() + replies.len() < BATCH_MAX => {
+                    partial.append(replies);
+                    continue;
+                }
+                Response::Partial(_) => break,
+                // A server sends the parts of a response one after the other.
+                Response::Applied(replies) => drop(replies.splice(..0, partial.drain(..))),
+                _ => {}
             }
             let Some(caller) = self.requests.lock().take_caller(id) else { break };
             (caller.on_response)(Outcome::Applied(response));

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
         let removed = || Outcome::Applied(Response::refused(Reason::GroupRemoved));
-        let served = || Outcome::Applied(Response::Read { result: ReadResult::Unchanged, index: 1 });
+        let served = || Outcome::Applied(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
         let (target, old, new) = (Target::new("orders", None), GroupId(1), GroupId(2));
         target.suggest(old);
         assert!(matches!(target.check(old, removed()), Outcome::NotAccepted(_)));

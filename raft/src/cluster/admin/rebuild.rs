@@ -14,7 +14,7 @@ use crate::{
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
-    protocol::{AdminRequest, GroupRequest, Request, Response},
+    protocol::{AdminRequest, Batch, GroupRequest, Request, Response},
     replica::Replica,
     runtime::{Outcome, RefusalReason},
     sessions::SessionCommand,
@@ -152,7 +152,11 @@ impl Cluster {
         let command = SessionCommand::PassTime.encode();
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
-                block_on(self.call(leader, &GroupRequest::Propose(command).to(replica.group), PROBE_TIMEOUT));
+                block_on(self.call(
+                    leader,
+                    &GroupRequest::Propose(Batch(vec![command])).to(replica.group),
+                    PROBE_TIMEOUT,
+                ));
             }
             // Without a leader, this wakes a replica that is quiesced.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.node.propose(command)))),

@@ -10,7 +10,7 @@ use crate::{
     env::Instant,
     group::{GroupId, server_of},
     metadata::{Call, Method, Skip, SystemCommand},
-    protocol::{GroupRequest, Reason, Request, Response},
+    protocol::{Batch, GroupRequest, Reason, Request, Response},
     replica::Replica,
     runtime::{Failure, NodeStatus},
     sessions::SessionCommand,
@@ -86,12 +86,12 @@ impl Cluster {
             };
             let response = if leader == self.context.server {
                 let outcome =
-                    block_on(timeout(RESPONSE_TIMEOUT, self.replica(group)?.propose(command.clone())))?;
+                    block_on(timeout(RESPONSE_TIMEOUT, self.replica(group)?.propose(vec![command.clone()])))?;
                 self.response_of(outcome, Response::Applied)
             } else {
                 block_on(self.call(
                     leader,
-                    &GroupRequest::Propose(command.clone()).to(group),
+                    &GroupRequest::Propose(Batch(vec![command.clone()])).to(group),
                     RESPONSE_TIMEOUT,
                 ))?
             };

@@ -1,9 +1,6 @@
 //! Shows other threads what a state machine is doing, even while it blocks its own.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{consensus::LogIndex, runtime::thread_role::ThreadRole};
 
@@ -16,8 +13,6 @@ pub(crate) struct Activity {
     /// The number of calls so far, followed by the kind of the current one plus 1, or by 0 if there is none.
     calls: AtomicU64,
     last_applied: AtomicU64,
-    /// See [`behind`](Self::behind). In microseconds.
-    behind: AtomicU64,
 }
 
 /// A method of the [state machine](crate::StateMachine).
@@ -48,16 +43,6 @@ impl Activity {
     /// Records that the state machine contains the log up to `index`.
     pub(crate) fn on_applied(&self, index: LogIndex) {
         self.last_applied.fetch_max(index.0, Ordering::Relaxed);
-    }
-
-    pub(super) fn set_behind(&self, time: Duration) {
-        self.behind.store(time.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    /// Returns how long the applier has worked on its present or its last backlog of entries. It is updated before the
-    /// clients get their answers, so that they can slow down before they send more.
-    pub(crate) fn behind(&self) -> Duration {
-        Duration::from_micros(self.behind.load(Ordering::Relaxed))
     }
 
     /// Returns the current call, and a number that grows whenever the state machine makes progress.

@@ -116,8 +116,6 @@ pub(crate) struct Applier<S: StateMachine> {
     /// How much of that is safe, if the state machine stores its state itself.
     durability: Durability,
     pub(super) activity: Arc<Activity>,
-    /// How long it has applied entries without reaching the end of its backlog.
-    behind: Duration,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
     supervisor: Option<Box<dyn Supervisor<S>>>,
@@ -178,7 +176,6 @@ impl<S: StateMachine> Applier<S> {
             contains,
             durability,
             activity,
-            behind: Duration::ZERO,
             is_in_batch: false,
             supervisor: None,
         }
@@ -205,9 +202,6 @@ impl<S: StateMachine> Applier<S> {
             self.answer(&mut for_queries, &mut report);
             self.apply(&mut for_entries, &mut report)?;
         }
-        let behind = self.behind + for_entries.used();
-        self.activity.set_behind(behind);
-        self.behind = if due > 0 || !self.backlog.is_empty() { behind } else { Duration::ZERO };
         self.end_batch(&mut report)?;
         (report.epoch, report.failure) = (self.state_machine.epoch(), self.halt().cloned());
         if report.applied.is_some() && report.failure.is_none() {

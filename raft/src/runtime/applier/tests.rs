@@ -129,12 +129,10 @@ fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
     for (index, responses) in [(1, 1), (2, 1), (3, 0), (4, 1)] {
         let report = applier.run(&jobs, SLOW / 2).unwrap();
         assert_eq!((report.applied, report.responses), (Some(LogIndex(index)), responses));
-        assert!(applier.activity.behind() >= SLOW * u32::try_from(index).unwrap());
     }
     assert_eq!(to_together.try_take(), Some(Outcome::Applied(vec![1, 2])));
     assert_eq!((to_alone.try_take(), to_query.try_take()), (Some(Outcome::Applied(4)), None));
     applier.run(&jobs, SLOW / 2).unwrap();
-    assert_eq!(applier.behind, Duration::ZERO);
     assert!(to_query.try_take() == Some(Outcome::Applied(4)) && !applier.has_backlog());
 }
 

@@ -42,8 +42,4 @@ impl TimeSlice {
     pub(super) fn is_over(&self) -> bool {
         self.used > self.length
     }
-
-    pub(super) fn used(&self) -> Duration {
-        self.used
-    }
 }

@@ -2,7 +2,6 @@
 //!
 //! Each module has one type that owns its part of that state. [`main_loop`](super::main_loop) calls them in the right order.
 
-mod congestion;
 pub(crate) mod contacts;
 pub(crate) mod context;
 pub(crate) mod dispatch;
@@ -20,7 +19,6 @@ pub(crate) mod writes;
 use std::{collections::BTreeMap, sync::Arc};
 
 use self::{
-    congestion::Congestion,
     contacts::Contacts,
     context::Context,
     dispatch::Dispatch,
@@ -74,7 +72,6 @@ pub(crate) struct Driver {
     pub(super) guards: GuardIssuer,
     /// `None` unless the state machine [measures time](StateMachine::time_command).
     pub(super) log_clock: Option<LogClock>,
-    congestion: Congestion,
 }
 
 impl Driver {
@@ -128,7 +125,6 @@ impl Driver {
             contacts: Contacts::default(),
             guards,
             log_clock: LogClock::of::<S>(),
-            congestion: Congestion::default(),
             raw,
             context,
         };
@@ -142,7 +138,6 @@ impl Driver {
         self.reads.on_tick(raw.leader(), context.now());
         self.membership.on_tick(context.now());
         self.snapshots.on_tick();
-        self.congestion.on_tick(raw, self.proposals.len(), &self.dispatch);
         context.check_conditions(raw, &self.contacts);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
@@ -231,11 +226,6 @@ impl Driver {
         self.writes.jobs.shrink_to_fit();
         self.writes.pending.shrink_to_fit();
         self.proposals.queue.shrink_to_fit();
-    }
-
-    /// See [`Handle::is_congested`](crate::Handle::is_congested).
-    pub(crate) fn is_congested(&self) -> bool {
-        self.congestion.is_congested(self.proposals.len().max(self.reads.len()), &self.context)
     }
 
     /// Returns the current status of the node, without what only its loop knows.

@@ -3,13 +3,7 @@
 mod membership;
 pub(crate) mod status_changes;
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    marker::PhantomData,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -30,7 +24,7 @@ use super::{
     metrics::{NodeMetrics, RequestMetrics, Totals},
     quiesce::QuiesceSignal,
     request::{
-        batch::Waiter,
+        batch::{Outcomes, Waiter},
         consistency::Consistency,
         outcome::{Outcome, RefusalReason},
         ticket::{Completion, Ticket},
@@ -66,7 +60,7 @@ impl<S: StateMachine> Handle<S> {
     /// [`Options::request_timeout`](crate::runtime::Options::request_timeout). While the leader stays the
     /// same, the commands of one caller are applied in the order in which they were proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
-        self.propose_batch(vec![command.into()], None, only)
+        self.propose_batch(vec![command.into()], None, Outcomes::only)
     }
 
     /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to all of
@@ -79,7 +73,7 @@ impl<S: StateMachine> Handle<S> {
         &self,
         commands: impl IntoIterator<Item = C>,
     ) -> Ticket<Vec<S::Response>> {
-        self.propose_batch(commands.into_iter().map(Into::into).collect(), None, |all| all)
+        self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
     }
 
     /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to another leader.
@@ -107,7 +101,7 @@ impl<S: StateMachine> Handle<S> {
     /// between during the same term. If that can happen, include the expected state in the command, and have the state
     /// machine compare it.
     pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
-        self.propose_batch(vec![command.into()], Some(term), only)
+        self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
     }
 
     /// Queries the state machine. The query is linearizable: the answer includes the effect of every command that any
@@ -121,7 +115,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
-        self.query_batch(vec![query], consistency, only)
+        self.query_batch(vec![query], consistency, Outcomes::only)
     }
 
     /// Makes many queries at once, each as with [`query_at`](Self::query_at). One ticket returns all answers, in the
@@ -131,7 +125,7 @@ impl<S: StateMachine> Handle<S> {
         queries: impl IntoIterator<Item = S::Query>,
         consistency: Consistency,
     ) -> Ticket<Vec<S::Answer>> {
-        self.query_batch(queries.into_iter().collect(), consistency, |all| all)
+        self.query_batch(queries.into_iter().collect(), consistency, Outcomes::all)
     }
 
     /// Copies the whole state, for example for a backup. The copy includes the effect of every command that any client
@@ -202,7 +196,7 @@ impl<S: StateMachine> Handle<S> {
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
-        convert: fn(Vec<S::Response>) -> R,
+        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
     ) -> Ticket<R> {
         let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
         // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
@@ -220,7 +214,7 @@ impl<S: StateMachine> Handle<S> {
         &self,
         queries: Vec<S::Query>,
         consistency: Consistency,
-        convert: fn(Vec<S::Answer>) -> R,
+        convert: fn(Outcomes<S::Answer>) -> Outcome<R>,
     ) -> Ticket<R> {
         let (waiter, ticket) = self.waiter(queries.len(), |metrics| &metrics.queries, convert);
         if let Some(waiter) = waiter {
@@ -238,17 +232,17 @@ impl<S: StateMachine> Handle<S> {
         &self,
         count: usize,
         kind: fn(&NodeMetrics) -> &RequestMetrics,
-        convert: fn(Vec<T>) -> R,
+        convert: fn(Outcomes<T>) -> Outcome<R>,
     ) -> (Option<Waiter>, Ticket<R>) {
         let ((completion, ticket), metrics, begin) =
             (self.ticket(), Arc::clone(&self.shared.metrics), Instant::now());
         if count == 0 {
-            completion.complete(Outcome::Applied(convert(Vec::new())));
+            completion.complete(convert(Outcomes::new(0)));
             return (None, ticket);
         }
-        let waiter = Waiter::new(count, move |outcome| {
-            kind(&metrics).record(&outcome, begin.elapsed(), count);
-            completion.fill(outcome.map(convert))
+        let waiter = Waiter::new(count, move |outcomes| {
+            kind(&metrics).record(&outcomes.combined(), begin.elapsed(), count);
+            completion.fill(convert(outcomes))
         });
         (Some(waiter), ticket)
     }
@@ -258,11 +252,6 @@ impl<S: StateMachine> Handle<S> {
         self.shared.request(request(completion));
         ticket
     }
-}
-
-/// Returns the response to a batch of one request.
-fn only<T>(mut responses: Vec<T>) -> T {
-    responses.swap_remove(0)
 }
 
 /// What a server needs from its nodes.
@@ -280,10 +269,15 @@ impl<S: StateMachine> Handle<S> {
         Handle::new(self.shared)
     }
 
+    /// Like [`propose_all`](Self::propose_all), but returns the responses even if only some commands have one.
+    pub(crate) fn propose_each(&self, commands: Vec<Bytes>) -> Ticket<Vec<Option<S::Response>>> {
+        self.propose_batch(commands, None, Outcomes::each)
+    }
+
     /// Like [`export`](Self::export). `consistency` says how current the copy must be.
     pub(crate) fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
         let (completion, ticket) = self.ticket();
-        let waiter = Waiter::new(1, |outcome| completion.fill(outcome.map(only)));
+        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
         self.shared.request(Request::Read(Read { queries: None, consistency, waiter }));
         ticket
     }
@@ -335,11 +329,6 @@ impl<S: StateMachine> Handle<S> {
 
     fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
         Completion::ticket_of(self.shared.activity.role())
-    }
-
-    /// Returns whether requests pile up in the node, so that more of them would only make all of them wait longer.
-    pub(crate) fn is_congested(&self) -> bool {
-        self.shared.is_congested.load(Ordering::Relaxed) || self.shared.activity.behind() > self.shared.tick
     }
 
     /// Returns whether the node is quiesced, and has neither failed nor stopped.

@@ -289,22 +289,6 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
 }
 
 #[test]
-fn a_node_is_congested_while_committed_entries_wait_for_room_in_the_applier() {
-    let mut bench = Bench::with_config(1, Config { max_applying_bytes: 1, ..Config::new(NodeId(1), 1) });
-    bench.handle.campaign();
-    bench.run();
-    let is_congested_after = [1, 0, 1, 0, 0].map(|commands| {
-        bench.propose(commands);
-        bench.pass(TICK);
-        // The applier does not run.
-        let (first, begin) = (bench.main_loop.events.try_recv().ok(), bench.main_loop.clock.now());
-        bench.main_loop.iterate(first, begin);
-        bench.node().driver.is_congested()
-    });
-    assert_eq!(is_congested_after, [false, false, false, false, true]);
-}
-
-#[test]
 fn a_node_applies_nothing_while_it_is_rebuilt() {
     let mut bench = Bench::new(1);
     bench.handle.campaign();

@@ -25,32 +25,68 @@ pub(crate) type NoResponse = Outcome<Infallible>;
 
 /// Collects the outcomes of a batch until it has all of them.
 struct Batch<T> {
-    responses: Vec<Option<T>>,
+    outcomes: Outcomes<T>,
     /// The number of requests without an outcome.
     open: usize,
+    finish: Option<Finish<T>>,
+}
+
+/// The outcomes of the requests in a batch.
+pub(crate) struct Outcomes<T> {
+    responses: Vec<Option<T>>,
     /// The first refusal, if any request was refused.
     refusal: Option<Refusal>,
     /// The first reason for an unknown outcome, if there is any.
     unknown: Option<UnknownReason>,
-    finish: Option<Finish<T>>,
 }
 
-type Finish<T> = Box<dyn FnOnce(Outcome<Vec<T>>) -> WakeUp + Send>;
+type Finish<T> = Box<dyn FnOnce(Outcomes<T>) -> WakeUp + Send>;
 
 /// A [`Batch`] with responses of any type.
 trait AnyBatch: Any + Send + Sync {
     fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
 }
 
+impl<T> Outcomes<T> {
+    /// Returns the outcome of the whole batch, without the responses.
+    pub(crate) fn combined(&self) -> Outcome<()> {
+        match (self.unknown, self.refusal, self.responses.iter().flatten().count()) {
+            (Some(reason), ..) => Outcome::Unknown(reason),
+            (None, Some(refusal), 0) => Outcome::NotAccepted(refusal),
+            (None, Some(_), applied) => Outcome::Unknown(UnknownReason::PartlyApplied { applied }),
+            (None, None, _) => Outcome::Applied(()),
+        }
+    }
+
+    /// Returns the responses if all requests have one.
+    pub(crate) fn all(self) -> Outcome<Vec<T>> {
+        self.combined().map(|()| self.responses.into_iter().flatten().collect())
+    }
+
+    /// Returns the response to a batch of one request.
+    pub(crate) fn only(self) -> Outcome<T> {
+        self.all().map(|mut responses| responses.swap_remove(0))
+    }
+
+    /// Returns the responses if any request has one.
+    pub(crate) fn each(self) -> Outcome<Vec<Option<T>>> {
+        let outcome =
+            if self.responses.iter().any(Option::is_some) { Outcome::Applied(()) } else { self.combined() };
+        outcome.map(|()| self.responses)
+    }
+
+    pub(crate) fn new(count: usize) -> Self {
+        Self { responses: (0..count).map(|_| None).collect(), refusal: None, unknown: None }
+    }
+}
+
 impl Waiter {
-    /// Creates the waiter for `count` requests, at least one. `finish` gets their combined outcome.
+    /// Creates the waiter for `count` requests, at least one. `finish` gets their outcomes.
     pub(crate) fn new<T: Send + 'static>(
         count: usize,
-        finish: impl FnOnce(Outcome<Vec<T>>) -> WakeUp + Send + 'static,
+        finish: impl FnOnce(Outcomes<T>) -> WakeUp + Send + 'static,
     ) -> Self {
-        let responses = (0..count).map(|_| None).collect();
-        let batch =
-            Batch { responses, open: count, refusal: None, unknown: None, finish: Some(Box::new(finish)) };
+        let batch = Batch { outcomes: Outcomes::new(count), open: count, finish: Some(Box::new(finish)) };
         Self { batch: Arc::new(Mutex::new(batch)), positions: 0..count, is_in_doubt: false }
     }
 
@@ -109,21 +145,15 @@ fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, u
     for (outcome, position) in outcomes {
         batch.open -= 1;
         match outcome {
-            Outcome::Applied(response) => batch.responses[position] = Some(response),
-            Outcome::NotAccepted(refusal) => batch.refusal = batch.refusal.or(Some(refusal)),
-            Outcome::Unknown(reason) => batch.unknown = batch.unknown.or(Some(reason)),
+            Outcome::Applied(response) => batch.outcomes.responses[position] = Some(response),
+            Outcome::NotAccepted(refusal) => _ = batch.outcomes.refusal.get_or_insert(refusal),
+            Outcome::Unknown(reason) => _ = batch.outcomes.unknown.get_or_insert(reason),
         }
     }
     let is_complete = batch.open == 0;
     let Some(finish) = batch.finish.take_if(|_| is_complete) else { return WakeUp::NOOP };
-    let responses: Vec<T> = batch.responses.drain(..).flatten().collect();
-    let outcome = match (batch.unknown, batch.refusal) {
-        (Some(reason), _) => Outcome::Unknown(reason),
-        (None, Some(refusal)) if responses.is_empty() => Outcome::NotAccepted(refusal),
-        (None, Some(_)) => Outcome::Unknown(UnknownReason::PartlyApplied { applied: responses.len() }),
-        (None, None) => Outcome::Applied(responses),
-    };
+    let outcomes = std::mem::replace(&mut batch.outcomes, Outcomes::new(0));
     // Release the lock first, because this may call a callback of the client.
     drop(batch);
-    finish(outcome)
+    finish(outcomes)
 }

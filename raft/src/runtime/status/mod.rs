@@ -47,7 +47,7 @@ pub struct NodeStatus {
     pub entries_being_applied: u64,
     /// Whether the storage is full. A leader then refuses commands. At most a tick old.
     pub is_storage_full: bool,
-    /// What the [sessions](crate::sessions) of the state machine store, if it has any; at most a tick old.
+    /// What the [sessions](crate::guide::limits#sessions) of the state machine store, if it has any; at most a tick old.
     pub session_usage: Option<SessionUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,

@@ -3,7 +3,6 @@
 mod limits;
 mod model;
 mod random;
-mod routes;
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +29,7 @@ use crate::{
 /// A state machine that counts how often each command was applied. Its response is the number of all commands so far,
 /// so that no two responses are equal.
 #[derive(Default, PartialEq, Debug)]
-struct Tally {
+pub(crate) struct Tally {
     times: BTreeMap<Bytes, u64>,
 }
 
@@ -68,7 +67,7 @@ impl StateMachine for Tally {
 }
 
 /// A minimal executor.
-pub(super) fn block_on<F: Future>(future: F) -> F::Output {
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     struct Unpark(Thread);
 
     impl Wake for Unpark {
@@ -96,13 +95,13 @@ fn bytes_of(snapshot: &SnapshotWriter) -> Vec<u8> {
 
 /// A state machine, the index of the last entry that it has applied, and the leader's time.
 #[derive(Default)]
-struct ReplicaOf<S: StateMachine<Response: StoredResponse>> {
+pub(crate) struct ReplicaOf<S: StateMachine<Response: StoredResponse>> {
     sessions: Sessions<S>,
     index: LogIndex,
     time: Timestamp,
 }
 
-type Replica = ReplicaOf<Tally>;
+pub(crate) type Replica = ReplicaOf<Tally>;
 
 impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
     fn with_limits(state_machine: S, limits: Limits) -> Self {
@@ -111,7 +110,7 @@ impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
         Self { sessions, ..Self::default() }
     }
 
-    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<S::Response> {
+    pub(crate) fn apply(&mut self, command: &SessionCommand) -> SessionResponse<S::Response> {
         self.index = self.index.next();
         self.sessions.apply(self.index, &Sessions::<S>::stamp(command.encode(), self.time))
     }
@@ -138,7 +137,11 @@ impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
 }
 
 impl Replica {
-    fn times(&self, command: &'static str) -> u64 {
+    pub(crate) fn open_sessions(&self) -> u64 {
+        self.sessions.session_usage().unwrap().sessions
+    }
+
+    pub(crate) fn times(&self, command: &'static str) -> u64 {
         self.sessions.query(command.into())
     }
 }
@@ -295,4 +298,14 @@ fn options_of_nothing_are_taken_for_one() {
     let session = replica.at(1, u64::MAX).open(least);
     assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(1));
     assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
+}
+
+impl StoredResponse for String {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
+        Self::from_utf8(bytes.to_vec()).map_err(RestoreError::new)
+    }
 }

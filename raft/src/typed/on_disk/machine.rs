@@ -65,6 +65,8 @@ impl<D: OnDiskStateMachine> DurableMachine<D> {
 }
 
 impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
+    const IS_ON_DISK: bool = true;
+
     fn begin(open: OnDisk<D>, place: Place) -> Result<Self, StateError> {
         place.enter().map_err(StateError::new)?;
         let state = (open.open)(place.path()).map_err(StateError::new)?;

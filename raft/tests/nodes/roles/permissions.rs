@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate::{
     LogIndex,
     client::{Admin, OperationError},
+    internals::sessions::{SessionCommand, SessionId},
     runtime::RefusalReason,
-    sessions::{SessionCommand, SessionId},
     typed::CallError,
 };
 
@@ -49,7 +49,7 @@ const REQUESTS: Variants = &[
 
 const GROUP_REQUESTS: Variants = &[
     ("propose", NOBODY),
-    ("read", CLIENT),
+    ("read, with an empty batch", NOBODY),
     ("routing", CLIENT),
     ("transfer leader", SERVER),
     ("report", ADMIN),
@@ -102,7 +102,7 @@ const FORWARDED: u8 = 14;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {
-    [&[1, request, 0, 0, command.len().try_into().unwrap()], command].concat()
+    [&[1, request, 0, 0, 1, command.len().try_into().unwrap()], command].concat()
 }
 
 /// Returns the commands of sessions that can carry `command`.
@@ -147,7 +147,7 @@ impl Caller {
         self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 20, 0, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
             self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
-            self.try_all(READS, at_least, |read| [&[1, outer, 0, 1], read].concat());
+            self.try_all(READS, at_least, |read| [&[1, outer, 0, 1, 1], read].concat());
             self.try_all(SESSION_COMMANDS, at_least, |command| {
                 propose(outer, &[&[0x30 + command[0]][..], &[0; 16], &command[1..]].concat())
             });

@@ -4,8 +4,8 @@ use std::{io, time::Duration};
 
 use quorate::{
     TcpOptions,
+    internals::sessions::SessionCommand,
     internals::{RawClient, Verdict},
-    sessions::SessionCommand,
     transport::tcp::Role,
 };
 
@@ -57,7 +57,7 @@ fn attack(context: &Context, address: &str, options: &TcpOptions, group: u8) -> 
 fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
     let propose = |command: SessionCommand| {
         let command = command.encode();
-        [&[1, 0, group, 0, command.len().to_le_bytes()[0]], &command[..]].concat()
+        [&[1, 0, group, 0, 1, command.len().to_le_bytes()[0]], &command[..]].concat()
     };
     let system = |command: &[u8]| propose(SessionCommand::Plain([&[0xd1, 1], command].concat().into()));
     vec![

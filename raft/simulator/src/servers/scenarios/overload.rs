@@ -33,8 +33,14 @@ const COST: Duration = Duration::from_millis(20);
 /// The size of a large reply. It is more than a connection may hold if the budget is used up.
 const REPLY_BYTES: usize = 24_000;
 
-/// The time in which the modest client must complete six requests. Behind the bursts, each could take longer.
-const MODEST_LIMIT: Duration = Duration::from_secs(12);
+/// How long a hostile client waits for a response.
+const PATIENCE: Duration = Duration::from_secs(12);
+
+/// The requests of the modest client, including the one that opens its session.
+const MODEST_REQUESTS: u32 = 7;
+
+/// The connections of hostile clients that may have a request in the replica, including those that have vanished.
+const CONNECTIONS: u32 = 8;
 
 /// What a hostile client does after each burst.
 #[derive(Clone, Copy)]
@@ -98,7 +104,9 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         let message = format!("the terms and the leader were {before:?}, and are {after:?}");
         return Err(cluster.context.violate(group, "no election because of clients", message));
     }
-    if took > MODEST_LIMIT {
+    // The guide's limit for each request. The state machine spends up to half of its time on reads, which wait for a second.
+    let commands = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX) + CONNECTIONS;
+    if took > MODEST_REQUESTS * (2 * commands * COST + Duration::from_secs(1)) {
         return Err(cluster.context.violate(
             group,
             PROGRESS,
@@ -124,7 +132,7 @@ impl HostileClient {
     }
 
     fn use_connection(&self) -> io::Result<()> {
-        let mut connection = RawClient::connect(&self.address, &self.options, MODEST_LIMIT)?;
+        let mut connection = RawClient::connect(&self.address, &self.options, PATIENCE)?;
         connection.send_load(self.group, self.load, &self.command, BURST)?;
         loop {
             let more = match self.behavior {

@@ -1,6 +1,6 @@
 //! Tests that ordinary use reaches no hidden limit.
 
-use quorate::sessions::SessionOptions;
+use quorate::internals::sessions::SessionOptions;
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use parking_lot::Mutex;
-use quorate::{Group, client::Admin, typed::CallError};
+use quorate::{Group, TcpOptions, client::Admin, internals::RawClient, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -206,4 +206,25 @@ fn a_server_without_a_replica_reads_behind_a_slow_command() {
     thread::sleep(SLOW);
     release("slow order");
     assert_eq!(reading.wait(PATIENCE), Ok(1));
+}
+
+/// Its clients still reach it, and get its pongs. So only this refusal makes their reads follow the next leader.
+#[test]
+fn a_leader_that_is_cut_off_from_its_peers_refuses_reads_when_it_has_stepped_down() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let [one, two] = cluster(data.path(), &addresses);
+    one.transfer(&addresses[0]).wait(PATIENCE).unwrap();
+    let mut connection = RawClient::connect(
+        &addresses[0],
+        &TcpOptions { secret: Some(secret()), ..TcpOptions::default() },
+        PATIENCE,
+    )
+    .unwrap();
+    drop(two);
+    wait_until("the leader has stepped down", || one.status().core.leader.is_none());
+    // The first read can never begin, so it waits for the whole timeout. The second one needs a leader.
+    for (id, consistency) in [(1, &[4, 0xff, 0x7f][..]), (2, &[0])] {
+        connection.send(id, &[&[1, 0, 0, 1, 1, 2], consistency, &[0]].concat()).unwrap();
+    }
+    assert_eq!([(); 2].map(|()| connection.receive().unwrap().0), [2, 1]);
 }

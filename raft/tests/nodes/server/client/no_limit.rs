@@ -1,15 +1,6 @@
 //! `Duration::MAX` means that there is no limit, in every timeout and option.
 
-use quorate::{
-    Config,
-    Consistency::{AtLeast, Sequential},
-    LogIndex, MemNetwork, MemStorage, Node, NodeId, Options,
-    client::Admin,
-    server::ServerConfig,
-    sessions::{Session, SessionOptions, Sessions},
-    typed::{self, Typed},
-};
-use slog::{Discard, Logger, o};
+use quorate::{Consistency::Sequential, client::Admin, server::ServerConfig};
 
 use super::*;
 
@@ -77,37 +68,4 @@ fn a_server_works_whose_ticks_never_end() {
         super::server(data.path(), &absent).cluster([&address, &absent]).configure(without_limits);
     let error = initial_member.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
     assert!(matches!(error, ServerError::TimedOut(_)), "{error}");
-}
-
-#[test]
-fn nodes_and_sessions_work_without_limits() {
-    let (id, logger) = (NodeId(1), Logger::root(Discard, o!()));
-    let (tick, timeout) = (Duration::from_millis(10), Duration::from_millis(200));
-    let options = Options { tick, request_timeout: Some(timeout), ..Options::default() };
-    let parts = || (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
-
-    let (storage, transport) = parts();
-    let machine = Typed::<Words>::default();
-    let node = Node::start(Config::new(id, 1), options.clone(), machine, storage, transport, logger.clone())
-        .unwrap();
-    let words = node.handle().typed().with_timeout(MAX);
-    assert_eq!(words.read(|_| 1), Ok(1));
-    // The entry for which this read waits comes after the node's own timeout.
-    let later = words.with_consistency(AtLeast(LogIndex(2)));
-    let reading = thread::spawn(move || later.read(|_| 1));
-    thread::sleep(3 * timeout);
-    assert_eq!((words.call(&add("a")), reading.join().unwrap()), (Ok(1), Ok(1)));
-    assert!(words.propose(&add("a")).wait(MAX).is_ok());
-    node.stop().unwrap();
-
-    let (storage, transport) = parts();
-    let machine = Sessions::new(Typed::<Words>::default());
-    let node = Node::start(Config::new(id, 1), options, machine, storage, transport, logger).unwrap();
-    let options = SessionOptions { timeout: MAX, ..SessionOptions::default() };
-    let session = Session::open(node.handle(), options, MAX).unwrap();
-    let command = || typed::encode(&add("a")).unwrap();
-    assert_eq!(session.call(command(), MAX).unwrap().0, 1);
-    assert_eq!(session.propose(command()).wait(MAX).unwrap().0, 2);
-    session.close(MAX).unwrap();
-    node.stop().unwrap();
 }

@@ -5,9 +5,9 @@ use std::sync::{Arc, atomic::AtomicUsize};
 use bytes::Bytes;
 use quorate::{
     GroupId, TcpOptions,
+    internals::sessions::{SessionCommand, SessionOptions},
     internals::{Load, RawClient, Verdict},
     server::ServerConfig,
-    sessions::{SessionCommand, SessionOptions},
     typed::CallError,
 };
 
@@ -111,8 +111,8 @@ fn metric(server: &Server<Costly>, name: &str, label: &str) -> usize {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-fn held(server: &Server<Costly>, budget: &str) -> usize {
-    metric(server, "quorate_client_bytes", budget)
+fn held(server: &Server<Costly>) -> usize {
+    metric(server, "quorate_client_bytes", "")
 }
 
 #[test]
@@ -122,18 +122,20 @@ fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
     for load in [Load::Query, Load::Command, Load::Watch, Load::State] {
         let before = setup.runs();
         let greedy = [(); 4].map(|()| burst(&setup.address, GroupId::MAIN, load, Cost::bytes(MIB)));
-        wait_until("the server holds replies", || held(&setup.server, "replies") >= MIB);
+        wait_until("the server holds replies", || held(&setup.server) >= 2 * MIB);
         for _ in 0..5 {
             setup.modest.call(Cost::FREE).and_then(|_| setup.modest.query(Cost::FREE)).unwrap();
             // Each of up to four threads may be encoding one more.
-            assert!(held(&setup.server, "replies") < (4 + 1 + 4) * MIB, "{load:?}");
+            assert!(held(&setup.server) < (8 + 1 + 4) * MIB, "{load:?}");
         }
-        // The buffers of the sockets take some replies too.
-        assert!(setup.runs() - before < BURST, "{load:?}: {} replies", setup.runs() - before);
+        // The buffers of the sockets take some replies too. A command cannot be refused because of its reply.
+        assert!(
+            load == Load::Command || setup.runs() - before < BURST,
+            "{load:?}: {} replies",
+            setup.runs() - before
+        );
         drop(greedy);
-        wait_until("all is released", || {
-            held(&setup.server, "replies") + held(&setup.server, "requests") == 0
-        });
+        wait_until("all is released", || held(&setup.server) == 0);
     }
 }
 
@@ -153,8 +155,8 @@ fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
     wait_until("the first server knows the group", || !near.groups().is_empty());
 
     let mut greedy = burst(&addresses[0], group.id().unwrap(), Load::Query, Cost::bytes(MIB / 8));
-    wait_until("replies do not fit", || metric(&near, "quorate_client_throttles", "deferred") > 0);
-    assert!(held(&near, "replies") < 4 * MIB);
+    wait_until("replies do not fit", || metric(&near, "quorate_client_throttles", "refused") > 0);
+    assert!(held(&near) < 9 * MIB);
     assert!(greedy.receive_load().unwrap());
 }
 
@@ -184,12 +186,30 @@ fn a_client_that_does_not_read_is_disconnected_when_another_one_needs_its_memory
 }
 
 #[test]
+fn batches_keep_their_order_and_their_replies_with_a_small_window_and_small_messages() {
+    let setup = Setup::new(Costly::default(), |config| {
+        (config.raft.max_entry_bytes, config.tcp.max_message_bytes) = (MIB, 2 * MIB);
+        config.max_client_commands = 16;
+    });
+    let cost = Cost::bytes(MIB / 2);
+    let calls: Vec<_> = (0..100).map(|_| setup.modest.call_async(cost)).collect();
+    assert!(calls.into_iter().map(|mut call| call.wait(PATIENCE).unwrap().commands).eq(2..=101));
+    let queries: Vec<_> = (0..100).map(|_| setup.modest.query_async(cost)).collect();
+    assert!(
+        queries.into_iter().all(|mut query| query.wait(PATIENCE).unwrap().padding.len() == cost.reply_bytes)
+    );
+    assert_eq!(metric(&setup.server, "quorate_client_throttles", "reply_dropped"), 0);
+}
+
+#[test]
 fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
     const SESSIONS_MAX: u64 = 32_768;
     let setup = Setup::new(Costly::default(), |_| {});
     let mut greedy = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
-    let open =
-        proposal(GroupId::MAIN, &SessionCommand::Open { nonce: 0, options: SessionOptions::default() });
+    let open = proposal(
+        GroupId::MAIN,
+        &SessionCommand::Open { nonce: 0, options: SessionOptions::default() }.encode(),
+    );
     for _ in 0..SESSIONS_MAX / 256 {
         (0..256).for_each(|_| greedy.send(0, &open).unwrap());
         (0..256).for_each(|_| assert!(greedy.receive_load().unwrap()));

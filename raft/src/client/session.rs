@@ -1,0 +1,581 @@
+//! The client's side of a [session](crate::sessions): one queue with all commands that wait for their replies.
+//!
+//! Each command has a sequence number, which it keeps when it is sent again. It goes through these steps:
+//!
+//! 1. It is **ready**, and waits for a session, for room in the window, or until a [batch is due](is_batch_due).
+//! 2. It is **in flight**, in one request with the other commands that were ready.
+//! 3. It ends. Or it is **paused**, if there was no reply and another attempt may get one. After the pause, it is ready again.
+//!
+//! The first command opens the session. If the cluster has ended the session, the next command opens another one. No thread
+//! runs the queue: the thread that has changed it sends what is due.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::Pin,
+    sync::{Arc, Weak},
+    task::{Context, Poll, Wake, Waker, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use crate::{
+    env::{
+        Instant,
+        channel::{Receiver, Sender, bounded},
+        random_u64,
+        sync::{Mutex, MutexGuard, unlocked},
+    },
+    protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
+    runtime::{Completion, Outcome, Refusal, RefusalReason, ThreadRole, Ticket, UnknownReason, WakeUp},
+    sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
+    task::{block_on_timeout, wake_after},
+    typed::CallError,
+    util::backoff::Backoff,
+};
+
+/// The first and the longest pause. The first is shorter than an election, and long enough for a short overload to pass.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few messages.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
+
+/// How many pauses in a row end early because a leader was elected. A server that has just started refuses commands although
+/// it knows a leader, so without a limit, the attempts would follow each other without any pause.
+const SHORT_PAUSES_MAX: u8 = 3;
+
+/// How long dropping a [`CloseBarrier`] waits for a cluster that does not answer.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The way to a group: through a replica in this process, or to another server.
+pub(super) trait Route: Send + Sync {
+    /// Proposes encoded [`SessionCommand`]s. Does not wait.
+    ///
+    /// The outcome may be `NotAccepted` only if none of them will ever be applied, because they may be sent in another
+    /// session then.
+    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies>;
+
+    /// Returns a ticket that is applied as soon as a quorum has confirmed a leader.
+    fn await_leader(&self) -> Option<Ticket<()>>;
+
+    /// Returns whether the same command may be accepted later, after it was refused for this reason.
+    fn is_retryable(&self, reason: RefusalReason) -> bool;
+}
+
+/// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands have ended.
+pub(super) struct Session(Arc<Queue>);
+
+/// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
+pub(super) struct Call {
+    queue: Arc<Queue>,
+    sequence: u64,
+    stage: Stage,
+}
+
+enum Stage {
+    Queued(Ticket<End>),
+    /// The caller has seen a refusal. If it waits again, the command returns to the queue.
+    Refused(Command),
+    /// The caller has seen the result, and gets this error from now on.
+    Ended(CallError),
+}
+
+/// How a command leaves the queue.
+enum End {
+    Final(Result<Reply, CallError>),
+    Refused(Refusal, Command),
+}
+
+struct Queue {
+    route: Arc<dyn Route>,
+    options: SessionOptions,
+    /// See [`CloseBarrier`].
+    barrier: Weak<Sender<()>>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The session for new commands. The cluster may have ended it without this client's knowledge.
+    id: Option<SessionId>,
+    is_opening: bool,
+    /// Whether the [`Session`] was dropped.
+    is_dropped: bool,
+    next_sequence: u64,
+    /// All commands without a reply, by their sequence numbers. The window begins with the first one.
+    slots: BTreeMap<u64, Slot>,
+    ready: BTreeSet<u64>,
+    paused: BTreeSet<u64>,
+    in_flight: usize,
+    /// Whether a thread is sending. Only one does, so that the commands keep their order, and so that a request which
+    /// fails at once does not send the next one recursively.
+    is_sending: bool,
+    has_timer: bool,
+    awaits_leader: bool,
+    short_pauses: u8,
+    backoff: Backoff,
+}
+
+/// A command in the queue.
+struct Slot {
+    command: Command,
+    caller: Completion<End>,
+    /// Why the last attempt was refused, and how long it took.
+    refusal: Option<(Refusal, Duration)>,
+    /// When the caller stops waiting, and for how long it does.
+    wait: Option<(Instant, Duration)>,
+    /// Whether it needs a request of its own, because its batch was refused for a reason that may concern only one command.
+    is_alone: bool,
+}
+
+struct Command {
+    payload: Vec<u8>,
+    /// The session of its earlier attempts.
+    session: Option<SessionId>,
+    /// Whether an earlier attempt may have been applied.
+    is_in_doubt: bool,
+}
+
+/// The end of one request.
+struct Attempt {
+    /// The commands in the request. Empty if it opens a session.
+    sequences: Vec<u64>,
+    took: Duration,
+    /// Whether waiting may help, if it was refused.
+    is_retryable: bool,
+}
+
+impl Session {
+    /// Returns a session, which its first command opens.
+    pub(super) fn new(
+        route: Arc<dyn Route>,
+        options: SessionOptions,
+        barrier: Option<&CloseBarrier>,
+    ) -> Self {
+        let state = Mutex::new(State {
+            id: None,
+            is_opening: false,
+            is_dropped: false,
+            next_sequence: 1,
+            slots: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            in_flight: 0,
+            is_sending: false,
+            has_timer: false,
+            awaits_leader: false,
+            short_pauses: 0,
+            backoff: Backoff::new(PAUSE.0, PAUSE.1, random_u64()),
+        });
+        let barrier =
+            barrier.and_then(|barrier| barrier.token.as_ref()).map(Arc::downgrade).unwrap_or_default();
+        Self(Arc::new(Queue { route, options, barrier, state }))
+    }
+
+    /// Sends a command, and repeats it until there is a reply. Does not wait.
+    pub(super) fn call(&self, payload: Vec<u8>) -> Call {
+        let (sequence, ticket) = self.0.push(Command { payload, session: None, is_in_doubt: false }, None);
+        Call { queue: Arc::clone(&self.0), sequence, stage: Stage::Queued(ticket) }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let mut state = self.0.state.lock();
+        state.is_dropped = true;
+        self.0.send_due(state);
+    }
+}
+
+impl Call {
+    /// Waits for the reply, at most for `timeout`. If the command has only been refused until then, takes it out of the queue,
+    /// and returns the refusal.
+    pub(super) fn wait(&mut self, timeout: Duration) -> Result<Reply, CallError> {
+        if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
+            return result;
+        }
+        let (queue, sequence) = (Arc::clone(&self.queue), self.sequence);
+        queue
+            .state
+            .lock()
+            .slots
+            .entry(sequence)
+            .and_modify(|slot| slot.wait = Some((Instant::now(), timeout)));
+        block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
+            queue.on_timeout(sequence);
+            let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
+                return Err(CallError::TimedOut);
+            };
+            result
+        })
+    }
+
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, CallError>> {
+        loop {
+            let end = match &mut self.stage {
+                Stage::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
+                Stage::Ended(error) => return Poll::Ready(Err(error.clone())),
+                Stage::Refused(command) => {
+                    let command = Command { payload: mem::take(&mut command.payload), ..*command };
+                    // Only with the same number do the servers recognize a command that they may have applied.
+                    let earlier = command.is_in_doubt.then_some(self.sequence);
+                    let (sequence, ticket) = self.queue.push(command, earlier);
+                    (self.sequence, self.stage) = (sequence, Stage::Queued(ticket));
+                    continue;
+                }
+            };
+            return Poll::Ready(match end.unwrap_or(End::UNDECIDED) {
+                End::Final(result) => {
+                    self.stage =
+                        Stage::Ended(result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned));
+                    result
+                }
+                End::Refused(refusal, command) => {
+                    let error = if command.is_in_doubt { in_doubt(refusal) } else { refusal.into() };
+                    self.stage = Stage::Refused(command);
+                    Err(error)
+                }
+            });
+        }
+    }
+}
+
+impl Drop for Call {
+    /// A command inside the window gets its first attempt. It keeps its place until that has ended, so that the window also
+    /// limits commands for which nobody waits.
+    fn drop(&mut self) {
+        let Stage::Queued(_) = self.stage else { return };
+        let mut state = self.queue.state.lock();
+        let is_beyond_window = self.sequence >= state.window_end(self.queue.options);
+        if state.paused.remove(&self.sequence) || (is_beyond_window && state.ready.remove(&self.sequence)) {
+            state.slots.remove(&self.sequence);
+            self.queue.send_due(state);
+        }
+    }
+}
+
+impl End {
+    const UNDECIDED: Self = Self::Final(Err(CallError::Unknown(UnknownReason::Undecided)));
+}
+
+/// Returns the error for a command that is refused, after an earlier attempt may have been applied.
+fn in_doubt(refusal: Refusal) -> CallError {
+    CallError::Unknown(match refusal.reason {
+        RefusalReason::OtherCluster { expected, found } => UnknownReason::OtherCluster { expected, found },
+        RefusalReason::StateMachineFailed { index } => UnknownReason::StateMachineFailed { index },
+        _ => UnknownReason::Undecided,
+    })
+}
+
+impl Queue {
+    /// Adds a command, with its `earlier` sequence number or a new one. Returns that number.
+    fn push(self: &Arc<Self>, command: Command, earlier: Option<u64>) -> (u64, Ticket<End>) {
+        let ((caller, ticket), mut state) = (Completion::ticket(), self.state.lock());
+        if state.slots.is_empty() {
+            state.reset_pauses();
+        }
+        let sequence = earlier.unwrap_or(state.next_sequence);
+        state.next_sequence += u64::from(earlier.is_none());
+        state.slots.insert(sequence, Slot { command, caller, refusal: None, wait: None, is_alone: false });
+        state.ready.insert(sequence);
+        self.send_due(state);
+        (sequence, ticket)
+    }
+
+    /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is no longer used.
+    fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if !mem::replace(&mut state.is_sending, true) {
+            while let Some((sequences, commands)) = state.take_request(self.options) {
+                unlocked(&mut state, || self.send(sequences, commands));
+            }
+            state.is_sending = false;
+        }
+        let is_unused = state.is_dropped && state.slots.is_empty();
+        if let Some(id) = state.id.take_if(|_| is_unused) {
+            drop(state);
+            // If this is lost, the session ends after its timeout.
+            let barrier = self.barrier.upgrade();
+            self.route.propose(vec![SessionCommand::Close(id).encode()]).on_done(|_| drop(barrier));
+        } else if !state.paused.is_empty() && !mem::replace(&mut state.has_timer, true) {
+            let length = state.backoff.next();
+            drop(state);
+            let timer = PauseTimer { queue: Arc::clone(self), end: Instant::now() + length };
+            wake_after(length, Waker::from(Arc::new(timer)));
+        }
+    }
+
+    fn send(self: &Arc<Self>, sequences: Vec<u64>, commands: Vec<Bytes>) {
+        let (queue, begin) = (Arc::clone(self), Instant::now());
+        // A replica in this process checks the commands with code of the user, whose panic must not block the queue.
+        let ticket = catch_unwind(AssertUnwindSafe(|| self.route.propose(commands)));
+        ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand)).on_done(move |outcome| {
+            let is_retryable =
+                matches!(outcome, Outcome::NotAccepted(refusal) if queue.route.is_retryable(refusal.reason));
+            queue.on_outcome(&Attempt { sequences, took: begin.elapsed(), is_retryable }, outcome);
+        });
+    }
+
+    fn on_outcome(self: &Arc<Self>, attempt: &Attempt, outcome: Outcome<Replies>) {
+        let lacks_leader = matches!(
+            outcome,
+            Outcome::NotAccepted(Refusal { reason: RefusalReason::NoLeader, .. })
+                | Outcome::Unknown(UnknownReason::Disconnected | UnknownReason::ForwardUnanswered)
+        );
+        let mut state = self.state.lock();
+        let callers = state.on_outcome(attempt, outcome, self.options);
+        let awaits_leader = lacks_leader
+            && state.short_pauses < SHORT_PAUSES_MAX
+            && !mem::replace(&mut state.awaits_leader, true);
+        self.send_due(state);
+        // All tickets are filled before any thread is woken, so a caller that waits for many replies finds all of them.
+        drop(callers);
+        if awaits_leader {
+            let queue = Arc::downgrade(self);
+            let elected =
+                self.route.await_leader().unwrap_or_else(|| Ticket::refused(RefusalReason::Stopped));
+            elected
+                .on_done(move |elected| queue.upgrade().iter().for_each(|queue| queue.on_leader(&elected)));
+        }
+    }
+
+    fn on_leader(self: &Arc<Self>, elected: &Outcome<()>) {
+        let mut state = self.state.lock();
+        state.awaits_leader = false;
+        if *elected == Outcome::Applied(()) {
+            state.short_pauses += 1;
+            state.end_pause();
+            self.send_due(state);
+        }
+    }
+
+    /// Takes a command out of the queue if it is certain that it has not been applied.
+    fn on_timeout(self: &Arc<Self>, sequence: u64) {
+        let mut state = self.state.lock();
+        let Some(slot) = state.slots.get_mut(&sequence) else { return };
+        slot.wait = None;
+        if let Some((refusal, _)) = slot.refusal.filter(|_| !slot.command.is_in_doubt)
+            && (state.paused.remove(&sequence) || state.ready.remove(&sequence))
+        {
+            drop(state.end(sequence, |command| End::Refused(refusal, command)));
+            self.send_due(state);
+        }
+    }
+}
+
+impl State {
+    /// Returns the first sequence number after the window.
+    fn window_end(&self, options: SessionOptions) -> u64 {
+        self.slots
+            .first_key_value()
+            .map_or(u64::MAX, |(first, _)| first.saturating_add(options.window.max(1)))
+    }
+
+    /// Returns the next request, with the sequence numbers of its commands, if one is due.
+    fn take_request(&mut self, options: SessionOptions) -> Option<(Vec<u64>, Vec<Bytes>)> {
+        let (first_outstanding, window) = (*self.slots.first_key_value()?.0, ..self.window_end(options));
+        let mut ready = self.ready.range(window).filter_map(|sequence| self.slots.get(sequence)).peekable();
+        let first = *ready.peek()?;
+        if first.command.session.or(self.id).is_none() {
+            let open = || (Vec::new(), vec![SessionCommand::Open { nonce: random_u64(), options }.encode()]);
+            return (!mem::replace(&mut self.is_opening, true)).then(open);
+        }
+        if !is_batch_due(self.ready.len(), first.command.payload.len(), self.in_flight) {
+            return None;
+        }
+        let together = ready.take_while(|slot| !slot.is_alone && slot.command.session.or(self.id).is_some());
+        let count = batch_len(together.map(|slot| slot.command.payload.len()), BATCH_BYTES).max(1);
+        let (mut sequences, mut commands) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for _ in 0..count {
+            let sequence = self.ready.pop_first()?;
+            let Command { payload, session, .. } = &mut self.slots.get_mut(&sequence)?.command;
+            *session = session.or(self.id);
+            commands.push(SessionCommand::encode_apply((*session)?, sequence, first_outstanding, payload));
+            sequences.push(sequence);
+        }
+        self.in_flight += count;
+        Some((sequences, commands))
+    }
+
+    /// Handles the outcome of a request. Returns the callers to wake.
+    fn on_outcome(
+        &mut self,
+        attempt: &Attempt,
+        outcome: Outcome<Replies>,
+        options: SessionOptions,
+    ) -> Vec<WakeUp> {
+        if attempt.sequences.is_empty() {
+            return self.on_opened(attempt, outcome, options);
+        }
+        self.in_flight -= attempt.sequences.len();
+        let sequences = attempt.sequences.iter().copied();
+        match outcome {
+            Outcome::NotAccepted(refusal) => {
+                sequences.filter_map(|sequence| self.on_refusal(sequence, refusal, attempt)).collect()
+            }
+            outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => {
+                let mut responses = outcome.applied().unwrap_or_default().into_iter();
+                if self.paused.is_empty() && responses.as_slice().iter().any(Option::is_some) {
+                    self.reset_pauses();
+                }
+                sequences
+                    .filter_map(|sequence| self.on_response(sequence, responses.next().flatten()))
+                    .collect()
+            }
+        }
+    }
+
+    /// If no session was opened, that counts as an attempt of the commands that have waited for it.
+    fn on_opened(
+        &mut self,
+        attempt: &Attempt,
+        outcome: Outcome<Replies>,
+        options: SessionOptions,
+    ) -> Vec<WakeUp> {
+        self.is_opening = false;
+        let (refusal, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
+            Outcome::Applied(Some(SessionResponse::Opened(id))) => {
+                self.id = Some(id);
+                return Vec::new();
+            }
+            Outcome::NotAccepted(refusal) => (refusal, attempt.is_retryable),
+            // The session may have been opened. Nobody knows its id, so it ends after its timeout.
+            Outcome::Applied(_) | Outcome::Unknown(_) => {
+                (Refusal { reason: RefusalReason::NoLeader, leader: None }, true)
+            }
+        };
+        let later = self.ready.split_off(&self.window_end(options));
+        let attempt = Attempt { sequences: Vec::new(), is_retryable, ..*attempt };
+        let waiting = mem::replace(&mut self.ready, later).into_iter();
+        waiting.filter_map(|sequence| self.on_refusal(sequence, refusal, &attempt)).collect()
+    }
+
+    fn on_refusal(&mut self, sequence: u64, refusal: Refusal, attempt: &Attempt) -> Option<WakeUp> {
+        use RefusalReason::{
+            Forbidden, RefusedByLeader, TooLarge, TransferringLeadership, UnknownCommand, VersionPending,
+        };
+        let slot = self.slots.get_mut(&sequence)?;
+        if attempt.sequences.len() > 1
+            && matches!(refusal.reason, TooLarge { .. } | UnknownCommand | VersionPending | Forbidden { .. })
+        {
+            slot.is_alone = true;
+            self.ready.insert(sequence);
+        } else if attempt.is_retryable {
+            // A follower does not learn why its leader has refused a command.
+            let may_transfer = matches!(refusal.reason, TransferringLeadership | RefusedByLeader);
+            if slot.refusal.replace((refusal, attempt.took)).is_none() && may_transfer && !self.has_timer {
+                self.backoff.restart_at(TRANSFER_PAUSE);
+            }
+            self.paused.insert(sequence);
+        } else {
+            return self.end(sequence, |command| End::Refused(refusal, command));
+        }
+        None
+    }
+
+    /// `response` is `None` if the outcome of the command is unknown.
+    fn on_response(&mut self, sequence: u64, response: Option<SessionResponse<Reply>>) -> Option<WakeUp> {
+        use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
+        let command = &mut self.slots.get_mut(&sequence)?.command;
+        let end = match response {
+            Some(SessionResponse::Applied(reply)) => Some(End::Final(Ok(reply))),
+            Some(SessionResponse::Refused(ResponseDiscarded)) => {
+                Some(End::Final(Err(CallError::ReplyDiscarded)))
+            }
+            // The servers have forgotten whether they have applied it. In a new session, it could be applied again.
+            Some(SessionResponse::Refused(Expired | Acknowledged)) if command.is_in_doubt => {
+                Some(End::UNDECIDED)
+            }
+            Some(SessionResponse::Refused(Expired)) => {
+                let ended = command.session.take();
+                self.id.take_if(|id| Some(*id) == ended);
+                None
+            }
+            Some(SessionResponse::Refused(WindowFull)) => None,
+            Some(_) => Some(End::Final(Err(CallError::TypeMismatch))),
+            None => {
+                command.is_in_doubt = true;
+                None
+            }
+        };
+        self.paused.extend(end.is_none().then_some(sequence));
+        self.end(sequence, end.map(|end| |_| end)?)
+    }
+
+    /// Takes a command out of the queue, and tells its caller.
+    fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> End) -> Option<WakeUp> {
+        let Slot { command, caller, .. } = self.slots.remove(&sequence)?;
+        Some(caller.fill(Outcome::Applied(end(command))))
+    }
+
+    /// Makes the paused commands ready, except those for which nobody waits any more.
+    fn end_pause(&mut self) {
+        for sequence in mem::take(&mut self.paused) {
+            let Some(Slot { command, caller, refusal, wait, .. }) = self.slots.get(&sequence) else {
+                continue;
+            };
+            // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
+            let is_too_late = refusal.zip(*wait).is_some_and(|((_, took), (since, timeout))| {
+                !command.is_in_doubt && since.elapsed() + took + PAUSE.0 > timeout
+            });
+            if caller.is_abandoned() {
+                self.slots.remove(&sequence);
+            } else if is_too_late {
+                self.paused.insert(sequence);
+            } else {
+                self.ready.insert(sequence);
+            }
+        }
+    }
+
+    fn reset_pauses(&mut self) {
+        self.backoff.reset();
+        self.short_pauses = 0;
+    }
+}
+
+/// Ends a pause.
+struct PauseTimer {
+    queue: Arc<Queue>,
+    end: Instant,
+}
+
+impl Wake for PauseTimer {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.queue.state.lock();
+        state.has_timer = false;
+        // Otherwise the system cannot start the timer's thread. The next change of the queue tries again.
+        if Instant::now() >= self.end {
+            state.end_pause();
+            self.queue.send_due(state);
+        }
+    }
+}
+
+/// When this is dropped, it waits until the cluster has answered the requests that close its sessions. Without it, a process
+/// that exits right after its last call would leave its sessions open.
+pub(super) struct CloseBarrier {
+    /// Each of these requests holds a reference. Nothing is ever sent.
+    token: Option<Arc<Sender<()>>>,
+    ended: Receiver<()>,
+}
+
+impl CloseBarrier {
+    pub(super) fn new() -> Self {
+        let (token, ended) = bounded(1);
+        Self { token: Some(Arc::new(token)), ended }
+    }
+}
+
+impl Drop for CloseBarrier {
+    fn drop(&mut self) {
+        self.token = None;
+        // A closure of the user may own a client, and be dropped by a thread of its node.
+        if !ThreadRole::is_any() {
+            let _disconnected = self.ended.recv_timeout(CLOSE_TIMEOUT);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

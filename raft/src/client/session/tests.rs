@@ -1,0 +1,367 @@
+//! Tests a client whose connection to the cluster fails in different ways.
+
+use std::{collections::VecDeque, future::poll_fn, thread};
+
+use super::*;
+use crate::{
+    protocol::BATCH_MAX,
+    sessions::tests::{Replica, block_on},
+};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What happens to a request between client and cluster.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Event {
+    /// There is no connection, and the command is not sent.
+    Unreachable,
+    /// The connection breaks before the command has arrived.
+    RequestLost,
+    /// The connection breaks before the answer has arrived.
+    AnswerLost,
+    /// The cluster has ended the command's session.
+    SessionEnded,
+    /// The command is refused for a reason that only an operator can remove.
+    DiskFull,
+    /// The leader is unknown.
+    NoLeader,
+    /// Nothing is wrong.
+    Delivered,
+}
+
+const EVENTS: [Event; 5] =
+    [Event::Unreachable, Event::RequestLost, Event::AnswerLost, Event::SessionEnded, Event::Delivered];
+
+/// A cluster of one node, and a connection to it.
+#[derive(Default)]
+struct Remote {
+    replica: Mutex<Replica>,
+    /// What happens to the next requests. All later ones arrive normally.
+    events: Mutex<VecDeque<Event>>,
+    /// The responses that were held back, with their receivers.
+    held: Mutex<Option<Vec<Held>>>,
+    /// The number of commands in each request so far.
+    requests: Mutex<Vec<usize>>,
+    /// The clients that wait for a leader.
+    waiting: Mutex<Vec<Completion<()>>>,
+}
+
+type Held = (Completion<Replies>, Outcome<Replies>);
+
+impl Remote {
+    fn outcome(&self, commands: &[SessionCommand]) -> Outcome<Replies> {
+        if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
+            return Outcome::refused(RefusalReason::TooLarge { size: 2, max: 1 }, None);
+        }
+        let mut replica = self.replica.lock();
+        let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
+        match (event, &commands[0]) {
+            (Event::Unreachable, _) => return Outcome::refused(RefusalReason::Unreachable, None),
+            (Event::NoLeader, _) => return Outcome::refused(RefusalReason::NoLeader, None),
+            (Event::DiskFull, _) => return Outcome::refused(RefusalReason::StorageFull, None),
+            (Event::RequestLost, _) => return Outcome::Unknown(UnknownReason::Disconnected),
+            (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
+                assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
+            }
+            (Event::SessionEnded | Event::AnswerLost | Event::Delivered, _) => {}
+        }
+        let apply = |command| match replica.apply(command) {
+            SessionResponse::Applied(count) => {
+                SessionResponse::Applied(Reply::User(count.to_string().into()))
+            }
+            SessionResponse::Opened(id) => SessionResponse::Opened(id),
+            SessionResponse::Refused(refusal) => SessionResponse::Refused(refusal),
+            SessionResponse::KeptAlive | SessionResponse::Closed | SessionResponse::Done => {
+                SessionResponse::Done
+            }
+        };
+        let replies = commands.iter().map(apply).map(Some).collect();
+        if event == Event::AnswerLost {
+            Outcome::Unknown(UnknownReason::Disconnected)
+        } else {
+            Outcome::Applied(replies)
+        }
+    }
+
+    fn hold(&self) {
+        *self.held.lock() = Some(Vec::new());
+    }
+
+    /// Sends the responses that were held back. Returns how many there were.
+    fn release(&self) -> usize {
+        let held = mem::take(self.held.lock().as_mut().expect("answers are held back"));
+        let count = held.len();
+        held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+        count
+    }
+
+    /// Sends the responses that were held back, and all later ones at once.
+    fn stop_holding(&self) {
+        let held = self.held.lock().take().expect("answers are held back");
+        held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+    }
+}
+
+impl Route for Remote {
+    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
+        let (completion, ticket) = Completion::ticket();
+        self.requests.lock().push(commands.len());
+        let commands: Vec<_> =
+            commands.iter().map(|command| SessionCommand::decode(command).unwrap()).collect();
+        let outcome = self.outcome(&commands);
+        match &mut *self.held.lock() {
+            Some(held) => held.push((completion, outcome)),
+            None => completion.complete(outcome),
+        }
+        ticket
+    }
+
+    fn await_leader(&self) -> Option<Ticket<()>> {
+        let (completion, ticket) = Completion::ticket();
+        self.waiting.lock().push(completion);
+        Some(ticket)
+    }
+
+    fn is_retryable(&self, reason: RefusalReason) -> bool {
+        reason.is_retryable()
+    }
+}
+
+fn session(remote: &Arc<Remote>, window: u64) -> Session {
+    Session::new(Arc::clone(remote) as _, SessionOptions { window, ..SessionOptions::default() }, None)
+}
+
+/// Returns a session that is open, because it has sent one command.
+fn open(window: u64) -> (Arc<Remote>, Session) {
+    let remote = Arc::new(Remote::default());
+    let session = session(&remote, window);
+    assert_eq!(call(&session, "first"), Ok(1));
+    remote.requests.lock().clear();
+    (remote, session)
+}
+
+/// Returns the number of commands that the cluster had applied when it made this reply.
+fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
+    let Reply::User(count) = result? else { panic!("not a reply of the state") };
+    Ok(str::from_utf8(&count).unwrap().parse().unwrap())
+}
+
+fn call(session: &Session, command: &str) -> Result<u64, CallError> {
+    count(session.call(command.into()).wait(PATIENCE))
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    let begin = Instant::now();
+    while !condition() {
+        assert!(begin.elapsed() < PATIENCE, "{what}");
+        thread::sleep(Duration::from_millis(1));
+    }
+}
+
+const UNDECIDED: CallError = CallError::Unknown(UnknownReason::Undecided);
+
+fn refused(reason: RefusalReason) -> CallError {
+    Refusal { reason, leader: None }.into()
+}
+
+/// Runs a client that opens its session with the command "one" while `events` happen, and then sends "two".
+fn live_through(events: &[Event], is_task: bool) {
+    let remote = Arc::new(Remote::default());
+    remote.events.lock().extend(events);
+    let session = session(&remote, 1_024);
+    let mut one = session.call("one".into());
+    let end = if is_task { block_on(poll_fn(|context| one.poll(context))) } else { one.wait(PATIENCE) };
+
+    let times = remote.replica.lock().times("one");
+    match end {
+        Ok(_) => assert_eq!(times, 1, "{events:?}"),
+        Err(error) => {
+            let lost =
+                events.iter().position(|event| matches!(event, Event::RequestLost | Event::AnswerLost));
+            let ended = events.iter().rposition(|event| *event == Event::SessionEnded);
+            assert!(lost.is_some() && lost < ended && times <= 1, "{error}: {events:?}");
+            assert_eq!([error, one.wait(PATIENCE).unwrap_err()], [UNDECIDED; 2], "{events:?}");
+            assert_eq!(remote.replica.lock().times("one"), times, "{events:?}");
+        }
+    }
+    drop(one);
+    remote.events.lock().clear();
+    assert_eq!(call(&session, "two"), Ok(times + 1), "{events:?}");
+}
+
+#[test]
+fn a_command_takes_effect_once_whatever_happens_to_connections_and_sessions() {
+    thread::scope(|scope| {
+        for first in EVENTS {
+            for second in EVENTS {
+                // Run the cases at the same time, because most of the time they wait for the next attempt.
+                scope.spawn(move || {
+                    for third in EVENTS {
+                        live_through(&[first, second, third, Event::SessionEnded], false);
+                        live_through(&[first, second, third], true);
+                    }
+                });
+            }
+        }
+    });
+}
+
+#[test]
+fn commands_that_come_while_the_session_is_opened_share_it_and_go_in_one_request() {
+    let remote = Arc::new(Remote::default());
+    remote.hold();
+    let session = session(&remote, 1_024);
+    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into()));
+    assert_eq!([remote.release(), remote.release()], [1, 1]);
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Ok(2), Ok(3)]);
+}
+
+#[test]
+fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
+    let remote = Arc::new(Remote::default());
+    remote.hold();
+    let session = session(&remote, 2);
+    remote.events.lock().push_back(Event::Unreachable);
+    let mut calls = ["one", "two", "three"].map(|command| session.call(command.into()));
+    assert_eq!(remote.release(), 1);
+    remote.stop_holding();
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(PATIENCE))), [Ok(1), Ok(2), Ok(3)]);
+}
+
+#[test]
+fn a_few_commands_are_sent_at_once_and_many_in_batches_in_their_order() {
+    let (remote, session) = open(1_024);
+    remote.hold();
+    let calls: Vec<_> = (0..1_000).map(|_| session.call("command".into())).collect();
+    remote.stop_holding();
+    let requests = remote.requests.lock().clone();
+    assert_eq!(requests[..7], [1, 1, 1, 1, 1, 2, 2]);
+    assert!(requests.len() < 40 && requests.iter().max() == Some(&BATCH_MAX), "{requests:?}");
+    assert!(calls.into_iter().map(|mut call| count(call.wait(Duration::ZERO)).unwrap()).eq(2..=1_001));
+}
+
+#[test]
+fn a_refusal_of_one_command_does_not_end_the_others_in_its_batch() {
+    let remote = Arc::new(Remote::default());
+    remote.hold();
+    let session = session(&remote, 1_024);
+    let mut calls = ["one", "large", "two"].map(|command| session.call(command.into()));
+    remote.stop_holding();
+    let too_large = refused(RefusalReason::TooLarge { size: 2, max: 1 });
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Err(too_large), Ok(2)]);
+}
+
+#[test]
+fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
+    let (remote, session) = open(2);
+    remote.hold();
+    let calls = [(); 5].map(|()| session.call("command".into()));
+    assert_eq!([(); 4].map(|()| remote.release()), [2, 2, 1, 0], "nobody waits for the commands");
+    assert!(calls.into_iter().map(|mut call| count(call.wait(Duration::ZERO)).unwrap()).eq(2..=6));
+}
+
+#[test]
+fn dropped_commands_keep_their_places_in_the_window_and_those_beyond_it_are_never_sent() {
+    let (remote, session) = open(2);
+    remote.hold();
+    drop([(); 10].map(|()| session.call("dropped".into())));
+    let mut later = session.call("later".into());
+    assert_eq!([(); 3].map(|()| remote.release()), [2, 1, 0]);
+    assert_eq!(count(later.wait(Duration::ZERO)), Ok(4));
+}
+
+#[test]
+fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
+    let (remote, session) = open(2);
+    remote.hold();
+    let mut calls: Vec<_> = (0..20_000).map(|_| session.call("command".into())).collect();
+    remote.stop_holding();
+    assert!(calls.iter_mut().all(|call| call.wait(Duration::ZERO).is_ok()));
+}
+
+/// Whatever has happened to a command that is kept, later commands go on, and its result stays right.
+#[test]
+fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
+    use Event::{AnswerLost, DiskFull, RequestLost, SessionEnded, Unreachable};
+    let cases: [(&[Event], &[_]); 6] = [
+        (&[Unreachable], &[Ok(())]),
+        (&[RequestLost], &[Ok(())]),
+        (&[AnswerLost], &[Ok(()), Err(CallError::AlreadyReturned)]),
+        (&[AnswerLost, SessionEnded], &[Err(UNDECIDED)]),
+        (&[DiskFull], &[Err(refused(RefusalReason::StorageFull)), Ok(())]),
+        (&[AnswerLost, DiskFull], &[Err(UNDECIDED), Err(UNDECIDED)]),
+    ];
+    for (events, results) in cases {
+        let (remote, session) = open(2);
+        remote.events.lock().extend(events);
+        let mut kept = session.call("kept".into());
+        wait_until("the command is sent again", || remote.events.lock().is_empty());
+        (0..5).for_each(|_| assert!(call(&session, "later").is_ok(), "{events:?}"));
+        for result in results {
+            assert_eq!(kept.wait(PATIENCE).map(drop), *result, "{events:?}");
+        }
+        assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
+    }
+}
+
+#[test]
+fn a_command_in_doubt_gets_its_first_reply_if_its_caller_waits_again_after_a_refusal() {
+    let (remote, session) = open(2);
+    remote.events.lock().extend([Event::AnswerLost, Event::DiskFull]);
+    let mut kept = session.call("kept".into());
+    assert_eq!([(); 2].map(|()| count(kept.wait(PATIENCE))), [Err(UNDECIDED), Ok(2)]);
+    assert_eq!(remote.replica.lock().times("kept"), 1);
+}
+
+#[test]
+fn a_timeout_says_that_nothing_was_done_only_if_the_command_is_not_sent_again() {
+    let nothing_done = refused(RefusalReason::Unreachable);
+    for (event, error) in [(Event::Unreachable, nothing_done), (Event::RequestLost, CallError::TimedOut)] {
+        let (remote, session) = open(2);
+        remote.events.lock().extend([event].into_iter().chain([Event::Unreachable; 10_000]));
+        let mut kept = session.call("kept".into());
+        // On a busy machine, an attempt may be in progress at the timeout.
+        let errors = std::iter::repeat_with(|| kept.wait(Duration::from_millis(30)).unwrap_err());
+        assert!(errors.take(100).any(|found| found == error), "{event:?}");
+        assert_eq!(session.0.state.lock().slots.is_empty(), event == Event::Unreachable);
+        remote.events.lock().clear();
+        assert_eq!(count(kept.wait(PATIENCE)), Ok(2));
+    }
+}
+
+#[test]
+fn only_a_pause_for_want_of_a_leader_ends_when_one_is_elected() {
+    for (event, asked) in [(Event::NoLeader, 1), (Event::RequestLost, 1), (Event::Unreachable, 0)] {
+        let (remote, session) = open(2);
+        // No timer ends this pause.
+        session.0.state.lock().has_timer = true;
+        remote.events.lock().push_back(event);
+        let _kept = session.call("kept".into());
+        let waiting = mem::take(&mut *remote.waiting.lock());
+        waiting.into_iter().for_each(|waiting| waiting.complete(Outcome::Applied(())));
+        assert_eq!(remote.replica.lock().times("kept"), asked, "{event:?}");
+    }
+}
+
+#[test]
+fn a_session_is_closed_when_it_is_dropped_and_its_commands_have_ended() {
+    let (remote, session) = open(2);
+    remote.hold();
+    let mut calls = [(); 3].map(|()| session.call("command".into()));
+    drop(session);
+    assert_eq!(remote.replica.lock().open_sessions(), 1);
+    remote.stop_holding();
+    assert_eq!(remote.replica.lock().open_sessions(), 0);
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(PATIENCE))), [Ok(2), Ok(3), Ok(4)]);
+}
+
+#[test]
+fn sessions_that_are_opened_at_the_same_index_of_different_logs_are_not_confused() {
+    let (remote, old) = open(2);
+    let new = session(&remote, 2);
+    *remote.replica.lock() = Replica::default();
+    for (session, command, count) in [(&new, "b", 1), (&old, "c", 2), (&new, "d", 3)] {
+        assert_eq!(call(session, command), Ok(count));
+        assert_eq!(remote.replica.lock().times(command), 1, "{command}");
+    }
+}

@@ -1,0 +1,109 @@
+//! The error of a call or a read.
+
+use std::sync::Arc;
+
+use super::encoding::EncodingError;
+use crate::{
+    runtime::{Refusal, UnknownReason},
+    sessions::SessionRefusal,
+};
+
+/// The error of a call or a read.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CallError {
+    /// The command was refused, and will never take effect. Or the read was refused.
+    #[error(transparent)]
+    NotAccepted(#[from] Refusal),
+    /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
+    /// The text says what is wrong with each server.
+    #[error(
+        "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
+    )]
+    Unreachable(Arc<str>),
+    /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
+    /// use [keys](crate::guide::clients#keys-of-requests).
+    #[error("it is unknown whether the command has taken effect: {0}")]
+    Unknown(UnknownReason),
+    /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be able to
+    /// try again without applying a command twice, use [keys](crate::guide::clients#keys-of-requests).
+    #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
+    TimedOut,
+    /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
+    #[error("there is no group {0}: check the name, and that the programs of the servers start this group")]
+    NoGroup(Arc<str>),
+    /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read cannot be
+    /// decoded.
+    #[error(transparent)]
+    Encoding(#[from] EncodingError),
+    /// The command has taken effect, but the server could not [encode](super#which-types) its reply, or the reply
+    /// is too large for a message. The text says why.
+    #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
+    ReplyNotEncoded(Arc<str>),
+    /// The command has taken effect, and was sent again because its reply had not arrived. But the servers have
+    /// discarded the reply, to stay within [their limit](crate::guide::limits#sessions).
+    #[error("{}", SessionRefusal::ResponseDiscarded)]
+    ReplyDiscarded,
+    /// [`Replicated::query`](super::Replicated::query) does not answer this command, for example because it changes the
+    /// state. Nothing was done.
+    #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
+    NotReadOnly,
+    /// The server could not answer the read. The text says why.
+    #[error("{0}")]
+    ReadFailed(Arc<str>),
+    /// The state has failed at the command, and an operator has [skipped](crate::client::Admin::skip) it. It has
+    /// not taken effect, and never will.
+    #[error(
+        "the state machine has failed at this command, and an operator has skipped it: do not send it again"
+    )]
+    Skipped,
+    /// The servers do not know the command, or their reply has another type than this program expects. The command may
+    /// have taken effect.
+    #[error(
+        "this program and the servers use different types of commands or replies: run versions with the same types"
+    )]
+    TypeMismatch,
+    /// The awaited change of the state has not happened before the timeout. Wait again, or for longer.
+    #[error(
+        "the state has not changed as expected before the timeout: wait again, or for longer (`with_timeout`)"
+    )]
+    WaitTimedOut,
+    /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a main loop has in a
+    /// callback. Only that thread could answer.
+    #[error(
+        "a closure or a method of a state cannot wait for its own group: return first, and make the call afterwards"
+    )]
+    WouldDeadlock {
+        /// Whether a command was sent before, with [`call_async`](crate::Group::call_async). It goes on.
+        was_sent: bool,
+    },
+    /// This [`Pending`](crate::Pending) has already returned its result.
+    #[error("the result was already returned: wait for each request only until it has one")]
+    AlreadyReturned,
+}
+
+quorate_consensus::debug_as_display!(CallError);
+
+impl CallError {
+    /// Returns whether the command may have taken effect, or may still do so.
+    #[must_use]
+    pub const fn may_have_taken_effect(&self) -> bool {
+        match self {
+            Self::WouldDeadlock { was_sent } => *was_sent,
+            Self::Unknown(_)
+            | Self::TimedOut
+            | Self::TypeMismatch
+            | Self::ReplyNotEncoded(_)
+            | Self::ReplyDiscarded
+            | Self::AlreadyReturned => true,
+            Self::NotAccepted(_)
+            | Self::Unreachable(_)
+            | Self::NoGroup(_)
+            | Self::Encoding(_)
+            | Self::NotReadOnly
+            | Self::ReadFailed(_)
+            | Self::Skipped
+            | Self::WaitTimedOut => false,
+        }
+    }
+}
