@@ -112,7 +112,7 @@ fn a_client_learns_that_the_node_has_stopped_or_panicked() {
 fn two_threads_that_end_parts_of_a_batch_fill_its_ticket_once() {
     explore(3, || {
         let (completion, ticket) = Completion::ticket();
-        let mut rest = Waiter::new::<u32>(2, |outcome| completion.fill(outcome));
+        let mut rest = Waiter::new::<u32>(2, |outcomes| completion.fill(outcomes.all()));
         let first = rest.split_front(1);
         let applier = thread::spawn(move || drop(first.complete([Outcome::Applied(7_u32)])));
         let main_loop = thread::spawn(move || drop(rest));
