@@ -17,7 +17,7 @@ const OF_BUSY_MACHINES: [&str; 10] = [
     "again, after ",
     "does not answer",
     "silent member",
-    "kept the node busy",
+    "one iteration of the main loop",
     "no quorum was heard",
     "without a leader",
 ];
