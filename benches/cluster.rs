@@ -177,7 +177,7 @@ impl Cluster {
             let initial_members = Membership::of_voters(ids);
             let path = directory.join(id.to_string());
             let log = DiskLog::open(path, DiskOptions::default(), logger.clone())?;
-            let storage = log.group(GroupId::MAIN, id, initial_members)?;
+            let storage = log.group(GroupId::DEFAULT, id, initial_members)?;
             let identity = Identity { cluster: 1, node: id, incarnation: storage.incarnation() };
             let mut tcp = TcpOptions::default();
             tcp.overrides.incarnations_in_memory = true;

@@ -34,7 +34,7 @@ pub fn frame_bytes(entries: usize, entry_bytes: usize) -> usize {
 pub fn open(directory: &Path) -> Result<DiskStorage, Failure> {
     let initial_members = Membership::of_voters([1, 2, 3].map(NodeId));
     let log = DiskLog::open(directory, DiskOptions::default(), Logger::root(Discard, o!()))?;
-    Ok(log.group(GroupId::MAIN, NodeId(1), initial_members)?)
+    Ok(log.group(GroupId::DEFAULT, NodeId(1), initial_members)?)
 }
 
 /// Returns a `Ready` with an entry for each payload, beginning at index `first`, and a hard state.

@@ -33,7 +33,7 @@ impl Inbox for ChannelInbox {
 
 fn start(id: NodeId, initial: Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
     let log = DiskLog::open(data.join("log"), DiskOptions::default(), discard_logger())?;
-    let storage = log.group(GroupId::MAIN, id, initial)?;
+    let storage = log.group(GroupId::DEFAULT, id, initial)?;
     fs::create_dir_all(data.join("incoming"))?;
     let options = TcpOptions {
         secret: Some(secret),

@@ -9,14 +9,18 @@
 //! Raft's numbers for nodes depend on the names in `init`. With other names, the same number would mean another node,
 //! which could then vote twice. So the names are stored, and other names are refused.
 
-use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::{
+    fmt::Write as _,
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
 
-use quorate::storage::{DiskLog, DiskOptions, DiskStorage, OpenError};
-use quorate::{GroupId, Membership};
+use quorate::{
+    GroupId, Membership,
+    storage::{DiskLog, DiskOptions, DiskStorage, OpenError},
+};
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
@@ -44,7 +48,7 @@ pub(crate) fn open(
     // From here on the log is locked. Nothing is written to it before the names were checked.
     let log = DiskLog::open(directory.join("log"), options, logger)?;
     let life = next_boot(&directory, cluster)?;
-    let storage = log.group(GroupId::MAIN, cluster.own_id(), initial_members)?;
+    let storage = log.group(GroupId::DEFAULT, cluster.own_id(), initial_members)?;
     Ok(DataDir { storage, life })
 }
 

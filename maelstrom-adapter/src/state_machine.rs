@@ -9,7 +9,7 @@ use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 use quorate::typed::{decode, decode_command, encode};
-use quorate::{ApplyError, LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
+use quorate::{ LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
 
 /// A replicated state that survives panics of its commands.
 ///
@@ -67,7 +67,7 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         decode_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
+    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
         let request = decode_command(command).map_err(UnknownCommand::new)?;
         let reply = unless_it_panics(|| self.state.apply(request));
         if reply.is_ok() {

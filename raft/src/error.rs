@@ -33,7 +33,7 @@ pub enum ServerError {
     /// A file is damaged: its content has changed since it was written.
     #[error("{} is damaged, so this server cannot trust its directory. {TAKE_OVER}", .0.display())]
     Damaged(PathBuf),
-    /// Entries or the snapshot of the main group are damaged, and no other server has helped within the
+    /// Entries or the snapshot of the metadata or of the main group are damaged, and no other server has helped within the
     /// [timeout](crate::ServerBuilder::timeout), or there is none.
     #[error("the log in {} is damaged: {reason}", path.display())]
     NotRepaired {
@@ -233,11 +233,11 @@ quorate_consensus::debug_as_display!(JoinError);
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum GroupError {
-    /// The name is empty.
-    #[error("a group needs a name: pass the same name to `Server::group` on all servers")]
+    /// The name is empty, or is `(metadata)`.
+    #[error("a group needs a name of its own: pass the same name to `Server::group` on all servers")]
     NoName,
-    /// A thread that works for a group has tried to start one, for example in the closure of a read. That waits for the main
-    /// group, which may need this thread.
+    /// A thread that works for a group has tried to start one, for example in the closure of a read. That waits for the
+    /// metadata, which may need this thread.
     #[error("a closure or a method of a state cannot start a group: return first, and start it afterwards")]
     WouldDeadlock,
     /// The name is too long.

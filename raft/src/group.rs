@@ -11,12 +11,31 @@ use crate::consensus::NodeId;
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The main group, to which all servers belong. Its state is the list of servers and groups.
-    pub const MAIN: Self = Self(0);
+    /// The group of a program that runs its own nodes, and has only one.
+    pub const DEFAULT: Self = Self(0);
 
-    /// Returns the server on which a node of this group runs. In the main group, nodes and servers have the same ids.
+    /// The group in which the [servers](crate::Server) of a cluster replicate the list of servers and groups. It runs no code of
+    /// the user.
+    pub const METADATA: Self = Self::DEFAULT;
+
+    /// The group with the state that is passed to [`start`](crate::ServerBuilder::start). It has a replica on every server.
+    pub const MAIN: Self = Self(1);
+
+    /// Returns the server on which a node of this group runs. In group 0, nodes and servers have the same ids.
     pub(crate) const fn server_of(self, node: NodeId) -> NodeId {
-        if self.0 == Self::MAIN.0 { node } else { server_of(node) }
+        if self.0 == Self::DEFAULT.0 { node } else { server_of(node) }
+    }
+}
+
+/// The name of the group [`GroupId::METADATA`] in reports and messages. That of the main group is empty.
+pub(crate) const METADATA_NAME: &str = "(metadata)";
+
+/// Names the group with this name for an operator.
+pub(crate) fn describe_group(name: &str) -> String {
+    match name {
+        "" => "the main group".to_owned(),
+        METADATA_NAME => "the group of the metadata".to_owned(),
+        name => format!("the group {name}"),
     }
 }
 

@@ -17,8 +17,7 @@ pub use quorate_consensus::debug_as_display;
 /// The commands of sessions and their state machine, for tests of their formats.
 pub mod sessions {
     pub use crate::sessions::{
-        FormatError, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions,
-        StoredResponse,
+        FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse,
     };
 }
 

@@ -141,9 +141,7 @@ pub use runtime::{
     leadership::{FencingToken, LeadershipChange, LeadershipGuard},
 };
 pub use server::{Server, ServerBuilder};
-pub use state_machine::{
-    ApplyError, Commit, RestoreError, SessionUsage, StateError, StateMachine, Timestamp, UnknownCommand,
-};
+pub use state_machine::{Commit, RestoreError, SessionUsage, StateError, StateMachine, UnknownCommand};
 pub use storage::{DiskLog, DiskOptions, DiskStorage};
 pub use transport::{
     Inbox, MemNetwork, Transport,

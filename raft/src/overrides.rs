@@ -1,4 +1,4 @@
-//! Settings that only tests, benchmarks and the simulator change.
+//! Settings that only the library itself, tests, benchmarks and the simulator change.
 
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ pub struct Overrides {
     pub sync_state_after: Duration,
     /// Replaces the limits of a server for the sessions of a group, and for the bytes of their replies.
     pub session_limits: Option<(usize, u64)>,
+    /// Whether a node stores each new commit index at once, and not with its next entries. A server sets this for its metadata,
+    /// which it must know after a restart without a leader, and which may not change for months.
+    pub syncs_commit_index: bool,
 
     // In `TcpOptions`:
     /// The maximum time between two attempts to connect. The first pause is a fortieth of it.
@@ -45,6 +48,7 @@ impl Default for Overrides {
             snapshot_expansion_factor: 4,
             sync_state_after: Duration::from_secs(1),
             session_limits: None,
+            syncs_commit_index: false,
             max_backoff: Duration::from_secs(2),
             incarnations_in_memory: false,
             log_seed: None,

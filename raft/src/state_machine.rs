@@ -3,11 +3,10 @@
 use std::{
     error::Error,
     io::{self, Read},
-    panic::panic_any,
-    time::Duration,
 };
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::consensus::{LogIndex, SnapshotWriter, Term};
 
@@ -98,143 +97,15 @@ pub trait StateMachine: Send + 'static {
     /// program has proposed it.
     ///
     /// # Errors
-    /// An [`ApplyError`] stops this node, because its state would otherwise differ from the state of the others. If the
-    /// reason is an [unknown command](crate::runtime::StopReason::UnknownCommand), start a version of the program that
-    /// knows the command. It continues with that command.
-    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
+    /// [`UnknownCommand`] [stops](crate::runtime::StopReason::UnknownCommand) this node, because its state would otherwise
+    /// differ from the state of the others. A version of the program that knows the command continues with it.
+    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
         Ok(self.apply(index, command))
     }
-
-    /// Tells the state machine that `passed` has gone by since the last call. It is called between two commands, and
-    /// only by a state machine around this one that measures time, as that of a [`Server`](crate::Server) does. By
-    /// default, it does nothing.
-    ///
-    /// # Errors
-    /// A [`StateError`] stops this node.
-    fn advance_time(&mut self, _passed: Duration) -> Result<(), StateError> {
-        Ok(())
-    }
-
-    /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::next_deadline`](crate::Replicated::next_deadline). It is called after each batch of commands. By
-    /// default, nothing happens without a command.
-    fn next_deadline(&self) -> Option<Duration> {
-        None
-    }
-
-    /// Returns a command that does nothing but carry a [`Timestamp`], if this state machine measures time itself, as
-    /// that of a [`Server`](crate::Server) does. By default, it does not.
-    ///
-    /// If it does, the leader [stamps](Self::stamp) every command. If no command comes, the leader adds this one to the
-    /// log when something [is due](Self::next_deadline), and also from time to time.
-    fn time_command() -> Option<Bytes>
-    where
-        Self: Sized,
-    {
-        None
-    }
-
-    /// Writes the leader's `timestamp` into a command, right before the command is added to the log. It must replace
-    /// any timestamp that is there, and must not change the command's length. It is called only if there is a
-    /// [`time_command`](Self::time_command).
-    fn stamp(command: Bytes, _timestamp: Timestamp) -> Bytes
-    where
-        Self: Sized,
-    {
-        command
-    }
-
-    /// Returns what the [sessions](crate::guide::limits#sessions) store, if there are any. The node calls this
-    /// after each batch of commands, for its status.
-    fn session_usage(&self) -> Option<SessionUsage> {
-        None
-    }
-
-    /// Called at the end of each batch of commands, before their responses are sent. A state machine with a database
-    /// can commit one transaction for the whole batch here. By default, it does nothing.
-    fn end_batch(&mut self) {}
 
     /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as current
     /// as the client demands ([`Consistency`](crate::runtime::Consistency)).
     fn query(&self, query: Self::Query) -> Self::Answer;
-
-    /// Returns the [epoch](crate::FencingToken::epoch) of fencing tokens, if it is part of the state. By default, it is
-    /// 0.
-    ///
-    /// Implement this if the state machine has a command that begins a new epoch. Like the rest of the state, the epoch
-    /// may depend only on the commands. It must never decrease. A [`Server`](crate::Server) already has such a command.
-    fn epoch(&self) -> u64 {
-        0
-    }
-
-    /// Returns whether the state machine stores its state durably itself, for example in an embedded database. By
-    /// default, it does not.
-    ///
-    /// If it does, the node calls [`commit`](Self::commit) after each batch of commands, and stores no snapshots. When
-    /// the log has grown enough, it calls [`sync`](Self::sync), and then compacts the log. It takes a
-    /// [`snapshot`](Self::snapshot) only to send it to another node.
-    ///
-    /// [`OnDisk`](crate::typed::OnDisk) is such a state machine for servers.
-    fn is_durable(&self) -> bool {
-        false
-    }
-
-    /// Returns whether the node must [`commit`](Self::commit) now, and not only at the end of the batch. The node asks
-    /// after each command. By default, it need not.
-    fn needs_commit(&self) -> bool {
-        false
-    }
-
-    /// Returns whether the metadata of the next [`commit`](Self::commit) replace all earlier metadata, which is the
-    /// default. Otherwise they are stored in addition, and a state machine around this one passes only what has changed.
-    fn replaces_metadata(&self) -> bool {
-        true
-    }
-
-    /// Commits everything that was applied, together with `metadata`, in one transaction. It need not be durable yet: a
-    /// crash may take the state back to any commit since the last [`sync`](Self::sync). The node calls this only if the
-    /// state machine [is durable](Self::is_durable) by itself.
-    ///
-    /// Only a commit that the state machine has [asked for](Self::needs_commit) may be [rejected](Commit::Rejected).
-    ///
-    /// # Errors
-    /// A [`StateError`] stops the node. After a restart, it continues from an earlier commit.
-    fn commit(&mut self, _metadata: &[u8]) -> Result<Commit<Self::Response>, StateError> {
-        Ok(Commit::Done)
-    }
-
-    /// Makes all [commits](Self::commit) durable. The node calls this before it compacts the log or takes a snapshot,
-    /// a second after a commit, and when it stops.
-    ///
-    /// # Errors
-    /// A [`StateError`] stops the node. After a restart, it continues from an earlier commit.
-    fn sync(&mut self) -> Result<(), StateError> {
-        Ok(())
-    }
-
-    /// Returns the metadata of the [commits](Self::commit) in their order, beginning with the last one that has
-    /// [replaced](Self::replaces_metadata) the earlier ones. The node calls this once, when it starts, and only if the
-    /// state machine [is durable](Self::is_durable) by itself.
-    ///
-    /// After this call, the state must be the one of the last of these commits. The node applies all later commands
-    /// again.
-    ///
-    /// # Errors
-    /// With a [`StateError`], the node does not start.
-    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
-        Ok(Vec::new())
-    }
-
-    /// Returns what the log stores instead of a snapshot, if the state machine [is durable](Self::is_durable) by
-    /// itself. The node calls this right after a [`sync`](Self::sync). Like [`snapshot`](Self::snapshot), it must
-    /// be fast. By default, nothing is written.
-    ///
-    /// Only a state machine that wraps another one needs to implement this. It writes the part of its snapshot that
-    /// does not belong to the inner state machine. Programs that do not know the inner state, such as
-    /// [`recovery`](crate::recovery), can read it.
-    fn checkpoint_marker(&self) -> SnapshotWriter {
-        Box::new(|_| Ok(()))
-    }
 
     /// Begins a snapshot of the current state.
     ///
@@ -249,17 +120,7 @@ pub trait StateMachine: Send + 'static {
     /// [`restore`](Self::restore) could not read its output.
     fn snapshot(&self) -> SnapshotWriter;
 
-    /// Begins a copy of the state for a [backup](crate::runtime::Handle::export). By default, this is a
-    /// [`snapshot`](Self::snapshot). A backup may be the only copy that is left when it is needed, so a state machine
-    /// can verify it here in ways that are too expensive for every snapshot.
-    fn export(&self) -> SnapshotWriter {
-        self.snapshot()
-    }
-
     /// Replaces the whole state with the one in the snapshot. It need not read the snapshot to its end.
-    ///
-    /// A state machine that is durable by itself may wait until the next [`sync`](Self::sync) before it makes the
-    /// new state durable. If the process ends before that, the node restores the same snapshot again.
     ///
     /// # Errors
     /// With a [`RestoreError`], the node stops, because its state may be incomplete.
@@ -286,33 +147,24 @@ impl<R> Commit<R> {
             Self::Rejected(reply) => Commit::Rejected(convert(reply)),
         }
     }
-
-    /// Returns an error unless the commit is done. This is for commits that have no command to reject.
-    pub(crate) fn require_done(self) -> Result<(), StateError> {
-        match self {
-            Self::Done => Ok(()),
-            Self::Rejected(_) => Err(StateError::unexpected_rejection()),
-        }
-    }
 }
 
 /// The time at which a leader has added a command to the log, by that leader's monotonic clock.
 ///
 /// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than the last
 /// command of the terms before it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Timestamp {
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Timestamp {
     /// The leader's term.
-    pub term: Term,
+    pub(crate) term: Term,
     /// The milliseconds that this leader has counted, rounded down.
-    pub elapsed_ms: u64,
+    pub(crate) elapsed_ms: u64,
 }
 
 impl Timestamp {
     /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier command in the
     /// same log.
-    #[must_use]
-    pub fn ms_since(self, earlier: Self) -> u64 {
+    pub(crate) fn ms_since(self, earlier: Self) -> u64 {
         if self.term == earlier.term {
             self.elapsed_ms.saturating_sub(earlier.elapsed_ms)
         } else {
@@ -353,8 +205,8 @@ impl UnknownCommand {
     }
 }
 
-/// The error of a state machine that is durable by itself, and could not read or write its data. The data of the last
-/// [`commit`](StateMachine::commit) is still there, and the log contains all later commands.
+/// The error of a [state on disk](crate::typed::OnDiskStateMachine) that could not read or write its data. The data of its last
+/// commit is still there, and the log contains all later commands.
 #[derive(thiserror::Error)]
 #[error(
     "the state machine cannot read or write its data: check that its disk has room and works, then start the node again; \
@@ -371,38 +223,6 @@ impl StateError {
     pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self { reason: reason.into() }
     }
-
-    pub(crate) fn unexpected_rejection() -> Self {
-        Self::new("`commit` may return `Rejected` only right after `apply`, and only without `BATCH_COMMITS`")
-    }
-
-    pub(crate) fn reason(&self) -> &(dyn Error + Send + Sync) {
-        &*self.reason
-    }
-}
-
-/// Why a committed command was not applied.
-#[derive(thiserror::Error)]
-#[non_exhaustive]
-pub enum ApplyError {
-    /// This version of the state machine does not know the command.
-    #[error(transparent)]
-    UnknownCommand(#[from] UnknownCommand),
-    /// The state machine could not read or write its data.
-    #[error(transparent)]
-    State(#[from] StateError),
-}
-
-quorate_consensus::debug_as_display!(ApplyError);
-
-/// Returns the response of a command, for state machines that implement [`StateMachine::apply`] with
-/// [`StateMachine::try_apply`].
-///
-/// # Panics
-/// If the command could not be applied. This does not happen in nodes, because they call `try_apply`.
-#[expect(clippy::panic, reason = "`apply` has no other way to say that it cannot")]
-pub(crate) fn response_of<T>(applied: Result<T, ApplyError>) -> T {
-    applied.unwrap_or_else(|error| panic_any(error.to_string()))
 }
 
 /// The error for a snapshot that the state machine could not restore.

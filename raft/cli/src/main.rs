@@ -82,11 +82,8 @@ fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
             &waiting,
             output,
         ),
-        Command::Skip { connection, index, group, without, choice, waiting } => {
-            skip::skip(&connection.admin()?, (group.as_deref(), index), &without, choice, &waiting, output)
-        }
-        Command::Resume { connection, group, waiting } => {
-            skip::resume(&connection.admin()?, group.as_deref(), &waiting, output)
+        Command::Skip { connection, index, group, choice, waiting } => {
+            skip::skip(&connection.admin()?, (group.as_deref(), index), choice, &waiting, output)
         }
         Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json, output),
         Command::Inspect { path, json } => inspect::run(&path, json, output),

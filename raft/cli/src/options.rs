@@ -156,22 +156,8 @@ pub(crate) enum Command {
         /// The command is in this group, and not in the main group
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
-        /// Go on if this server does not answer. If it has applied the command, it is rebuilt, and its replies since then are
-        /// void. Can be repeated
-        #[arg(long, value_name = "SERVER")]
-        without: Vec<String>,
         #[command(flatten)]
         choice: Confirmation,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Let time pass and new versions begin again, after `skip` has skipped a timer or a migration
-    Resume {
-        /// Resume this group, and not the main group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
         #[command(flatten)]
         waiting: Spinner,
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `quorate skip` and `resume`: lets a group continue whose state machine has failed.
+//! `quorate skip`: lets a group continue whose state machine has failed.
 
 use quorate::{client::Admin, runtime};
 
@@ -11,7 +11,7 @@ use crate::{
 pub(crate) fn skip(
     admin: &Admin,
     (group, index): (Option<&str>, u64),
-    without: &[String],
+
     choice: Confirmation,
     waiting: &Spinner,
     output: &mut Output,
@@ -21,36 +21,16 @@ pub(crate) fn skip(
     let failure =
         failures.find(|failure| failure.group == group.unwrap_or_default() && failure.index == index);
     let entry = format!("index {index} of {}", describe(group));
-    let mut consequences = match failure {
+    let consequences = match failure {
         Some(runtime::Failure { command: Some(command), .. }) => {
             format!("The command at {entry} will never take effect, even with a corrected program: {command}")
         }
-        Some(runtime::Failure { method, .. }) if method == "advance_time" || method == "begin_version" => {
-            format!("`{method}` at {entry} is skipped, and is not called again before `quorate resume`.")
-        }
-        _ => format!("If all replicas have failed at {entry}, that call will never take effect."),
+        _ => format!("If all replicas have failed at {entry}, that command will never take effect."),
     };
-    if !without.is_empty() {
-        consequences = format!(
-            "{consequences}\nIf {} has applied it, that replica is rebuilt, and its replies since then are void.",
-            without.join(" or ")
-        );
-    }
     choice.confirm(&consequences, "Skip it?")?;
-    let without: Vec<_> = without.iter().map(String::as_str).collect();
-    waiting.for_end_of(admin.skip(group, index, &without), &format!("skipping {entry}"), || None)?;
-    output.line(format_args!("skipped {entry}. Check with `quorate status` that no later command fails"))
-}
 
-pub(crate) fn resume(
-    admin: &Admin,
-    group: Option<&str>,
-    waiting: &Spinner,
-    output: &mut Output,
-) -> Result<(), Failure> {
-    let name = describe(group);
-    waiting.for_end_of(admin.resume(group), &format!("resuming {name}"), || None)?;
-    output.line(format_args!("time passes and new versions begin in {name}"))
+    waiting.for_end_of(admin.skip(group, index), &format!("skipping {entry}"), || None)?;
+    output.line(format_args!("skipped {entry}. Check with `quorate status` that no later command fails"))
 }
 
 /// Returns one line for each command at which a replica has failed.

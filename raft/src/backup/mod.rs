@@ -157,8 +157,8 @@ impl Backup {
     /// Returns the data about the old cluster that the new one needs.
     fn predecessor(&self) -> Result<Predecessor, BackupError> {
         let failed = |error| failed(&self.path, error);
-        let main = self.places.first().ok_or_else(|| failed(RecordError::Damaged("it has no main group")))?;
-        let mut state = State::open(&self.path, *main).map_err(|error| failed(error.into()))?;
+        let first = self.places.first().ok_or_else(|| failed(RecordError::Damaged("it has no metadata")))?;
+        let mut state = State::open(&self.path, *first).map_err(|error| failed(error.into()))?;
         let metadata = read_metadata(&mut state)
             .map_err(|error| BackupError::Damaged { path: self.path.clone(), reason: error.to_string() })?;
         Ok(Predecessor { cluster: self.summary.cluster.cluster, free_node: metadata.members.free_node() })

@@ -25,7 +25,7 @@ pub struct ClusterSummary {
     pub servers: BTreeMap<u64, String>,
     /// The version of this library that wrote the backup.
     pub library_version: String,
-    /// The number of groups, including the main group and those that are [missing](Summary::missing).
+    /// The number of groups, including that of the metadata and those that are [missing](Summary::missing).
     pub groups: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupSummary {
-    /// The id of the group. The main group, 0, contains the list of servers and groups.
+    /// The id of the group. [`GroupId::METADATA`] contains the list of servers and groups.
     pub group: GroupId,
     /// The name of the group. It is empty for the main group.
     pub name: String,
@@ -70,10 +70,9 @@ pub struct GroupSummary {
 pub struct Summary {
     /// The cluster.
     pub cluster: ClusterSummary,
-    /// The groups, ordered by id. The first one is the main group.
+    /// The groups, ordered by id. The first one has the metadata.
     pub groups: Vec<GroupSummary>,
-    /// The names of the groups whose states could not be saved, each with the reason. If the main group is among them,
-    /// with the empty name, the backup contains only its list of servers and groups.
+    /// The names of the groups whose states could not be saved, each with the reason.  That of the main group is empty.
     pub missing: BTreeMap<String, String>,
 }
 
@@ -132,7 +131,9 @@ impl Contents {
                 self.summary.missing.extend(groups.pop().map(|group| (group.name, reason)));
                 Place::BetweenGroups
             }
-            (Place::BetweenGroups, Kind::End) if groups.iter().any(|group| group.group == GroupId::MAIN) => {
+            (Place::BetweenGroups, Kind::End)
+                if groups.iter().any(|group| group.group == GroupId::METADATA) =>
+            {
                 Place::End
             }
             _ => return Err(RecordError::Damaged("its parts are not in the right order")),

@@ -3,8 +3,7 @@
 use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use super::{
-    connection::ConnectionPool,
-    connection::Target,
+    connection::{ConnectionPool, Target},
     leadership::GroupLeadership,
     operation::{Operation, Operations},
     pending::Pending,
@@ -16,11 +15,10 @@ use super::{
 use crate::{
     env,
     group::GroupId,
-    metadata::{SystemCommand, SystemReply},
     protocol::Reply,
     replica::{ReadOptions, ReplicaSlot},
     runtime::{Consistency, NodeStatus},
-    sessions::SessionOptions,
+    sessions::{SessionOptions, SystemCommand},
     typed::{self, CallError, State},
 };
 
@@ -331,7 +329,7 @@ impl<S: State> Group<S> {
         self.route.check_may_wait(false)?;
         let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
         let decode = |reply| match reply {
-            Reply::System(SystemReply::Epoch(epoch)) => Ok(epoch),
+            Reply::Epoch(epoch) => Ok(epoch),
             _ => Err(CallError::TypeMismatch),
         };
         self.write(command.into(), decode).wait(self.timeout)
@@ -354,13 +352,8 @@ impl<S: State> Group<S> {
 
     /// Skips the command at `index` of the group's log, at which all replicas have [failed](NodeStatus::failure): see
     /// [`Admin::skip`](super::Admin::skip).
-    pub fn skip(&self, index: u64, without: &[&str]) -> Operation {
-        self.operations.skip(Arc::clone(&self.route.target), index, without)
-    }
-
-    /// Resumes the methods that a [skip](Self::skip) has suspended: see [`Admin::resume`](super::Admin::resume).
-    pub fn resume(&self) -> Operation {
-        self.operations.resume(Arc::clone(&self.route.target))
+    pub fn skip(&self, index: u64) -> Operation {
+        self.operations.skip(Arc::clone(&self.route.target), index)
     }
 
     /// Returns the name of the group. It is empty for the main group.

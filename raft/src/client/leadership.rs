@@ -12,7 +12,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An iterator that tells when this server leads a group, returned by [`Group::leadership`](super::Group::leadership). It
-/// is like [`LeadershipChanges`], but continues if the group's replica leaves this server and comes back.
+/// is like [`LeadershipChanges`], but continues if the group's replica is restarted, or leaves this server and comes back.
 ///
 /// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.
 pub struct GroupLeadership {
@@ -23,7 +23,26 @@ pub struct GroupLeadership {
 
 impl GroupLeadership {
     pub(super) fn new(slot: Option<Arc<ReplicaSlot>>) -> Self {
-        Self { slot, changes: None }
+        let mut leadership = Self { slot, changes: None };
+        leadership.follow_replica();
+        leadership
+    }
+
+    /// Returns the next change if there is one already. Does not block.
+    pub fn try_next(&mut self) -> Option<LeadershipChange> {
+        let change = self.changes.as_mut().and_then(LeadershipChanges::try_next);
+        if change.is_none() && self.changes.as_ref().is_none_or(LeadershipChanges::has_ended) {
+            self.follow_replica();
+        }
+        change
+    }
+
+    /// Continues with the replica that runs now. Returns `None` if there will be no other one.
+    fn follow_replica(&mut self) -> Option<()> {
+        let slot = self.slot.as_ref().filter(|slot| slot.ended().is_none())?;
+        let running = slot.replica().filter(|replica| replica.node.stop_reason().is_none());
+        self.changes = running.map(|replica| replica.node.leadership());
+        Some(())
     }
 }
 
@@ -35,9 +54,7 @@ impl Iterator for GroupLeadership {
             if let Some(change) = self.changes.as_mut().and_then(Iterator::next) {
                 return Some(change);
             }
-            let slot = self.slot.as_ref().filter(|slot| slot.ended().is_none())?;
-            let running = slot.replica().filter(|replica| replica.node.stop_reason().is_none());
-            self.changes = running.map(|replica| replica.node.leadership());
+            self.follow_replica()?;
             if self.changes.is_none() {
                 thread::sleep(POLL_INTERVAL);
             }

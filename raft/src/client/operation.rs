@@ -117,17 +117,8 @@ impl Operations {
         self.begin(move |backend| Ok(AdminRequest::RemoveGroup(backend.find_group(&name)?)))
     }
 
-    pub(crate) fn skip(&self, group: Arc<Target>, index: u64, without: &[&str]) -> Operation {
-        let without: Vec<_> = without.iter().map(ToString::to_string).collect();
-        self.begin(move |backend| {
-            let without =
-                without.iter().map(|server| backend.find_server(server)).collect::<Result<_, _>>()?;
-            Ok(AdminRequest::Skip { group: resolve(&group, backend)?, index, without })
-        })
-    }
-
-    pub(crate) fn resume(&self, group: Arc<Target>) -> Operation {
-        self.begin(move |backend| Ok(AdminRequest::Resume(resolve(&group, backend)?)))
+    pub(crate) fn skip(&self, group: Arc<Target>, index: u64) -> Operation {
+        self.begin(move |backend| Ok(AdminRequest::Skip { group: resolve(&group, backend)?, index }))
     }
 
     pub(crate) fn balance_leaders(&self) -> Operation {

@@ -23,7 +23,7 @@ use crate::{
     replica::{ReadFailure, ReadOptions, Replica},
     runtime::{Consistency, Outcome, Refusal, RefusalReason},
     task::{BoxFuture, block_on_timeout, sleep},
-    typed::{CallError, MachineOf as _, State},
+    typed::{CallError, State},
     util::backoff::Backoff,
 };
 
@@ -71,7 +71,7 @@ impl Reader {
         from_followers: bool,
         run: impl FnOnce(Arc<Self>) -> F,
     ) -> Pending<T> {
-        let is_serial = !options.in_background && !S::Machine::IS_ON_DISK;
+        let is_serial = !options.in_background && !S::IS_ON_DISK;
         let reader = Arc::new(Self {
             route: Arc::clone(route),
             options,
@@ -171,7 +171,7 @@ impl Reader {
             outcome.map(|found| (found.map(result_of).transpose(), replica.node.last_applied().0))
         };
         self.retry(&Read::State, consistency, local, |state| {
-            let state = S::Machine::decode_view(&value_of(state)?.unwrap_or_default())?;
+            let state = S::decode_view(&value_of(state)?.unwrap_or_default())?;
             Ok(catch_unwind(AssertUnwindSafe(|| closure(&state))).transpose())
         })
         .await

@@ -474,7 +474,7 @@ impl State {
     }
 
     /// `response` is `None` if the outcome of the command is unknown.
-    fn on_response(&mut self, sequence: u64, response: Option<SessionResponse<Reply>>) -> Option<WakeUp> {
+    fn on_response(&mut self, sequence: u64, response: Option<SessionResponse>) -> Option<WakeUp> {
         use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
         let command = &mut self.slots.get_mut(&sequence)?.command;
         let end = match response {

@@ -11,8 +11,8 @@ use crate::{
     consensus::{NodeId, StorageError},
     env,
     error::GroupError,
-    group::GroupId,
-    metadata::{GroupChange, GroupReply, SystemCommand, SystemReply},
+    group::{GroupId, METADATA_NAME},
+    metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
     replica::{GroupConfig, Replica, ReplicaSlot, StartReplicaError},
     runtime::{NodeStatus, RefusalReason},
     typed::State,
@@ -30,19 +30,20 @@ impl Cluster {
         &self,
         names: &[String],
         on: &[String],
+        state_type: &str,
         limit: Duration,
     ) -> Result<Vec<GroupId>, GroupError> {
         for name in names {
             match name.len() {
-                0 => return Err(GroupError::NoName),
+                _ if name.is_empty() || name == METADATA_NAME => return Err(GroupError::NoName),
                 length if length > NAME_MAX => return Err(GroupError::NameTooLong { length, max: NAME_MAX }),
                 _ => {}
             }
         }
         let name = names.first().cloned().unwrap_or_default();
-        self.create_missing(names, on, limit).map_err(|error| match error {
+        self.create_missing(names, on, state_type, limit).map_err(|error| match error {
             OperationError::Refused(reason) => GroupError::Placement { name, reason },
-            _ => self.main.node.stop_reason().map_or(GroupError::Undecided(name), GroupError::Stopped),
+            _ => self.stop_reason().map_or(GroupError::Undecided(name), GroupError::Stopped),
         })??;
         let found = |name: &String| self.group_named(name).ok_or_else(|| GroupError::Removed(name.clone()));
         names.iter().map(found).collect()
@@ -52,6 +53,7 @@ impl Cluster {
         &self,
         names: &[String],
         on: &[String],
+        state_type: &str,
         limit: Duration,
     ) -> Result<Result<(), GroupError>, OperationError> {
         // An outdated table may contain groups whose removal another server has already reported as done.
@@ -61,12 +63,17 @@ impl Cluster {
             let servers = on.iter().map(|server| self.server_named(server)).collect::<Result<Vec<_>, _>>()?;
             let create = |name: &&String| {
                 let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());
-                SystemCommand::Groups(GroupChange::Create { name, servers, clock_ms })
+                MetadataCommand::Groups(GroupChange::Create {
+                    name,
+                    servers,
+                    clock_ms,
+                    state_type: state_type.to_owned(),
+                })
             };
             for reply in self.commit(&names.iter().map(create).collect::<Vec<_>>(), limit)? {
                 match reply {
-                    SystemReply::Groups(GroupReply::Full) => return Ok(Err(GroupError::Full)),
-                    SystemReply::Groups(reply) => self.check_reply(reply)?,
+                    MetadataReply::Groups(GroupReply::Full) => return Ok(Err(GroupError::Full)),
+                    MetadataReply::Groups(reply) => self.check_reply(reply)?,
                     _ => {}
                 }
             }
@@ -152,7 +159,7 @@ impl Cluster {
 
     /// Returns the status of each replica of a named group on this server.
     pub(super) fn named_statuses(&self) -> Vec<(GroupId, NodeStatus)> {
-        let named = self.replicas().into_iter().filter(|replica| replica.group != GroupId::MAIN);
+        let named = self.replicas().into_iter().filter(|replica| replica.group > GroupId::MAIN);
         named.map(|replica| (replica.group, replica.node.status())).collect()
     }
 
@@ -168,13 +175,22 @@ impl Cluster {
         Ok(())
     }
 
+    /// Stops the group's replica, calls `meanwhile`, and starts it again. Returns `None` if it is not running, or does not start.
+    pub(super) fn restart_replica<T>(&self, group: GroupId, meanwhile: impl FnOnce() -> T) -> Option<T> {
+        let restarted = self.slot(group)?.restart(&self.context, meanwhile);
+        // If it has not started, the reconciler tries again, and says why.
+        self.context.metadata.mark_changed(group);
+        restarted.ok().flatten()
+    }
+
     /// Deletes the data of the replicas that have left this server. The metadata must be current.
     pub(super) fn delete_departed(&self, group: GroupId) -> Result<(), StorageError> {
         let server = self.context.server;
         let departed = {
             let groups = &self.context.metadata.read().groups;
             let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
-            groups.last_replica_on(group, server).filter(|_| !is_here)
+            // The main group starts at every start of the server, so its data stay until that is removed.
+            groups.last_replica_on(group, server).filter(|_| !is_here && group != GroupId::MAIN)
         };
         let (Some(last), Some(resources), None) = (departed, self.context.resources(), self.replica(group))
         else {

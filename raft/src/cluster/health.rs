@@ -9,11 +9,11 @@ use super::{Cluster, watchdog::Impaired};
 use crate::{
     client::{Health, ServerStatus, report_in},
     consensus::NodeId,
-    group::{GroupId, server_of},
+    group::{GroupId, METADATA_NAME, server_of},
     health::Kind,
     protocol::{QuorumReport, Request},
     runtime::{NodeStatus, Refusal},
-    task::{any, block_on},
+    task::{block_on, join_all},
 };
 
 /// A server that is impaired in more groups than this is reported as impaired in all, so that a report stays small.
@@ -51,7 +51,9 @@ impl Cluster {
         };
         let voters = &main.core.membership.voters;
         add(GroupId::MAIN, "", voters.incoming.nodes(), voters.outgoing.nodes());
-        for (group, placement) in self.context.metadata.read().groups.groups() {
+        let voters = self.metadata_replica.node.status().core.membership.voters;
+        add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
+        for (group, placement) in self.context.metadata.read().groups.named() {
             let status = named
                 .binary_search_by_key(&group, |(group, _)| *group)
                 .ok()
@@ -74,20 +76,25 @@ impl Cluster {
     }
 
     pub(super) fn reports_within(&self, limit: Duration) -> Vec<ServerStatus> {
-        let ask = |(node, address): (u64, String)| async move {
-            let report = if node == self.context.server.0 {
+        block_on(self.ask_for_reports(self.servers(), limit))
+    }
+
+    pub(super) async fn ask_for_reports(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        limit: Duration,
+    ) -> Vec<ServerStatus> {
+        let ask = |node: NodeId| async move {
+            let address = self.context.metadata.address_of(node).unwrap_or_default();
+            let report = if node == self.context.server {
                 Ok(self.report())
             } else {
-                let response = self.pool.to_node(NodeId(node), &address).call(&Request::Report, limit).await;
+                let response = self.pool.to_node(node, &address).call(&Request::Report, limit).await;
                 response.map_err(|error| error.to_string()).and_then(report_in)
             };
-            ServerStatus { node: Some(node), address, report }
+            ServerStatus { node: Some(node.0), address, report }
         };
-        let mut servers = Vec::new();
-        block_on(any(self.context.metadata.latest_addresses().into_iter().map(ask), |server| {
-            servers.push(server);
-            false
-        }));
+        let mut servers = join_all(nodes.into_iter().map(ask)).await;
         servers.sort_by_key(|server| server.node);
         servers
     }

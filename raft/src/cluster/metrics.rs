@@ -10,11 +10,13 @@ use crate::{
 };
 
 /// The metrics of a server, unless it has stopped.
-pub(crate) struct ClusterMetrics(pub(crate) Weak<Cluster>);
+pub(super) struct ClusterMetrics(pub(super) Weak<Cluster>);
 
 impl MetricSource for ClusterMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let Some(cluster) = self.0.upgrade() else { return };
+        cluster.status().describe(page);
+        cluster.metadata_replica.node.describe_host(page);
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
         for (_, status) in cluster.named_statuses() {
             applied += status.counters.entries_applied;
@@ -32,9 +34,6 @@ impl MetricSource for ClusterMetrics {
         let failures = &cluster.context.failures;
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
         page.gauge("quorate_groups_failed", help, failures.halted().len() as u64);
-        let help =
-            "Replicas on this server in which timers or migrations are suspended until `quorate resume`";
-        page.gauge("quorate_groups_suspended", help, failures.suspended().len() as u64);
         let unsettled = cluster.context.metadata.read().groups.unsettled().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);

@@ -39,7 +39,6 @@ use std::{
 
 pub(crate) use self::{
     event_log::EventLog,
-    metrics::ClusterMetrics,
     reconciler::{ReconcilerThread, discovery::discover},
     registration::serve_locate,
     repair::{RemotePeers, RepairSource, RepairThread},
@@ -47,20 +46,21 @@ pub(crate) use self::{
 };
 use crate::{
     client::{ConnectionPool, OperationError},
-    consensus::NodeId,
+    consensus::{NodeId, StateRole},
     env::{
         Instant,
         sync::{Mutex, RwLock},
         thread,
     },
     group::{GroupId, server_of},
-    metadata::{SystemCommand, SystemReply},
+    metadata::{MetadataCommand, MetadataReply},
+    metrics::Metrics,
     protocol::{GroupRequest, Reason, Reply, Request, Response, Routing},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
-    runtime::{Outcome, Refusal, RefusalReason, StopReason},
+    runtime::{NodeStatus, Outcome, Outcomes, Refusal, RefusalReason, StopReason},
     sessions::SessionResponse,
     task::{any, block_on, timeout},
-    util::backoff::Backoff,
+    util::{backoff::Backoff, codec},
 };
 
 /// The timeout for the response of another server, and for the decision of the cluster on a command.
@@ -75,13 +75,15 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 /// The cluster, as one of its running servers sees it.
 pub(crate) struct Cluster {
     pub(crate) context: ServerContext,
-    /// The replica of the main group. It stays here after it has stopped, for its status.
-    pub(crate) main: Arc<Replica>,
+    /// The replica of the metadata. It is never restarted, and the server stops with it.
+    pub(crate) metadata_replica: Arc<Replica>,
+    pub(crate) main: Arc<ReplicaSlot>,
     pub(crate) pool: Arc<ConnectionPool>,
     /// The settings of the main group.
     pub(crate) config: GroupConfig,
-    /// The groups that the program has started, including the main group.
+    /// The groups that the program has started, the main group, and that of the metadata.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
+    pub(crate) metrics: Metrics,
     events: EventLog,
     started: Instant,
     disk: Mutex<watchdog::DiskStatus>,
@@ -90,18 +92,28 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the cluster of a server whose main group runs in `slot`, with the replica `main`.
+    /// Returns the cluster of a server whose metadata and main group run in these slots.
     pub(crate) fn new(
         context: ServerContext,
-        (slot, main): (Arc<ReplicaSlot>, Arc<Replica>),
+        [metadata, main]: [Arc<ReplicaSlot>; 2],
+        metadata_replica: Arc<Replica>,
         pool: Arc<ConnectionPool>,
         config: GroupConfig,
         events: EventLog,
-    ) -> Self {
-        let (slots, started) = (RwLock::new([(GroupId::MAIN, slot)].into()), Instant::now());
-        Self {
+    ) -> Arc<Self> {
+        let (slots, started) = (
+            RwLock::new([(GroupId::METADATA, metadata), (GroupId::MAIN, Arc::clone(&main))].into()),
+            Instant::now(),
+        );
+        Arc::new_cyclic(|cluster| Self {
+            metrics: Metrics::new(
+                context.server,
+                Arc::new(metrics::ClusterMetrics(cluster.clone())),
+                Arc::default(),
+            ),
             watchdog: Mutex::new(watchdog::Watchdog::new(&config)),
             context,
+            metadata_replica,
             main,
             pool,
             config,
@@ -110,14 +122,47 @@ impl Cluster {
             started,
             disk: Mutex::default(),
             findings: Mutex::default(),
-        }
+        })
     }
 
-    /// Waits until this server has applied everything that the main group had committed before this call. Returns false
+    /// Returns the replica of the main group that runs, or has run last.
+    pub(crate) fn main_replica(&self) -> Arc<Replica> {
+        // A server does not start without one.
+        self.main.latest().unwrap_or_else(|| Arc::clone(&self.metadata_replica))
+    }
+
+    /// Returns the status of the server, which is that of its replica of the main group.
+    pub(crate) fn status(&self) -> NodeStatus {
+        let mut status = self.main_replica().node.status();
+        let is_paused = status.stopped.is_some();
+        status.stopped = self.stop_reason();
+        if is_paused && status.stopped.is_none() {
+            (status.core.role, status.core.leader) = (StateRole::Follower, None);
+        }
+        status
+    }
+
+    /// Returns why the server has stopped. It stops with the metadata, and if the main group stops by itself.
+    pub(crate) fn stop_reason(&self) -> Option<StopReason> {
+        let main = self.main_replica().node.stop_reason().filter(|it| !matches!(it, StopReason::Requested));
+        main.or_else(|| self.metadata_replica.node.stop_reason())
+    }
+
+    /// Stops the metadata and the main group. The nodes log the reason.
+    fn fail(&self, reason: &StopReason) {
+        [&self.main_replica(), &self.metadata_replica]
+            .iter()
+            .for_each(|replica| replica.node.fail(reason.clone()));
+        self.main.begin_stop();
+    }
+
+    /// Waits until this server has applied all metadata that were committed before this call. Returns false
     /// if no leader has confirmed it in time.
     pub(crate) async fn refresh(&self) -> bool {
-        let is_current =
-            matches!(timeout(RESPONSE_TIMEOUT, self.main.read_barrier()).await, Some(Outcome::Applied(())));
+        let is_current = matches!(
+            timeout(RESPONSE_TIMEOUT, self.metadata_replica.read_barrier()).await,
+            Some(Outcome::Applied(()))
+        );
         if is_current {
             self.context.metadata.mark_current();
         }
@@ -129,13 +174,16 @@ impl Cluster {
         self.retry(limit, |rest| block_on(timeout(rest, self.refresh()))?.then_some(Ok(())))
     }
 
-    /// Proposes commands to the main group, which applies them in this order. Returns their replies.
-    pub(crate) async fn propose(&self, commands: &[SystemCommand]) -> Outcome<Vec<SystemReply>> {
+    /// Proposes commands to the metadata, which are applied in this order. Returns their replies.
+    pub(crate) async fn propose(&self, commands: &[MetadataCommand]) -> Outcome<Vec<MetadataReply>> {
         let reply = |response| match response {
-            SessionResponse::Applied(Reply::System(reply)) => reply,
-            _ => SystemReply::Done,
+            SessionResponse::Applied(Reply::User(reply)) => {
+                codec::decode(&reply).unwrap_or(MetadataReply::Done)
+            }
+            _ => MetadataReply::Done,
         };
-        let ticket = self.main.node.propose_all(commands.iter().map(SystemCommand::encode_plain));
+        let commands = commands.iter().map(MetadataCommand::encode).collect();
+        let ticket = self.metadata_replica.node.propose_batch(commands, None, Outcomes::all);
         ticket.await.map(|responses| responses.into_iter().map(reply).collect())
     }
 
@@ -143,9 +191,9 @@ impl Cluster {
     /// for all commands that change the tables.
     fn commit(
         &self,
-        commands: &[SystemCommand],
+        commands: &[MetadataCommand],
         limit: Duration,
-    ) -> Result<Vec<SystemReply>, OperationError> {
+    ) -> Result<Vec<MetadataReply>, OperationError> {
         self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })
@@ -162,7 +210,7 @@ impl Cluster {
             if let Some(end) = attempt(limit.saturating_sub(begin.elapsed())) {
                 return end;
             }
-            if begin.elapsed() >= limit || self.main.node.stop_reason().is_some() {
+            if begin.elapsed() >= limit || self.stop_reason().is_some() {
                 return Err(OperationError::Aborted);
             }
             thread::sleep(pauses.next());
@@ -187,7 +235,8 @@ impl Cluster {
     /// Returns those of these servers that are running.
     async fn running_servers(&self, servers: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
         let mut running = BTreeSet::new();
-        let probe = |server| async move { self.is_running(GroupId::MAIN, server).await.then_some(server) };
+        let probe =
+            |server| async move { self.is_running(GroupId::METADATA, server).await.then_some(server) };
         any(servers.into_iter().map(probe), |server| {
             running.extend(server);
             false
@@ -244,20 +293,21 @@ impl Cluster {
     /// Stops all replicas. The leaders among them transfer their leadership first, all at the same time.
     ///
     /// # Errors
-    /// [`StopReason`] if the main group had already stopped by itself, or if any group hangs.
+    /// [`StopReason`] if the server had already stopped by itself, or if any group hangs.
     pub(crate) fn stop_replicas(&self) -> Result<(), StopReason> {
         // Do this first, so that no replica is started meanwhile.
         *self.context.resources.write() = None;
         let slots: Vec<_> = self.slots.read().values().cloned().collect();
         slots.iter().for_each(|slot| slot.begin_stop());
-        let (mut main, mut hung) = (Ok(()), Ok(()));
-        // The main group is the first slot. When one group has used up the time for its end, all others have had as much.
+        let (mut failed, mut hung) = (Ok(()), Ok(()));
+        // When one group has used up the time for its end, all others have had as much.
         for slot in slots.iter().rev() {
-            main = slot.end(RefusalReason::Stopped, &self.context, hung.is_ok());
-            if matches!(main, Err(StopReason::Hung(_))) {
-                hung.clone_from(&main);
+            match slot.end(RefusalReason::Stopped, &self.context, hung.is_ok()) {
+                end @ Err(StopReason::Hung(_)) => hung = end,
+                end if slot.group <= GroupId::MAIN => failed = failed.and(end),
+                _ => {}
             }
         }
-        hung.and(main)
+        hung.and(failed)
     }
 }

@@ -4,7 +4,7 @@ use super::{Cluster, startup::check_clocks};
 use crate::{
     consensus::NodeId,
     group::GroupId,
-    metadata::{Admission, MemberChange, MemberReply, NewMember, SystemCommand, SystemReply},
+    metadata::{Admission, MemberChange, MemberReply, MetadataCommand, MetadataReply, NewMember},
     protocol::{Reason, Response},
     replica::MetadataCache,
 };
@@ -36,14 +36,14 @@ impl Cluster {
         if let Some(objection) = self.objection_to(&new_member).await {
             return objection;
         }
-        let outcome = self.propose(&[SystemCommand::Members(MemberChange::Register(new_member))]).await;
+        let outcome = self.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
         self.response_of(outcome, |replies| match replies[..] {
-            [SystemReply::Members(MemberReply::Registered { node })] => Response::Admitted(self.admission(node)),
-            [SystemReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
+            [MetadataReply::Members(MemberReply::Registered { node })] => Response::Admitted(self.admission(node)),
+            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
                 "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
                 `take_over`; if it is another server, use another address for this one"
             )),
-            [SystemReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
+            [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
             _ => Response::NotUnderstood,
         })
     }
@@ -55,7 +55,7 @@ impl Cluster {
             let members = &self.context.metadata.read().members;
             (members.node_of(*store), members.node_at(address)?)
         };
-        if known == Some(other) || !self.is_running(GroupId::MAIN, other).await {
+        if known == Some(other) || !self.is_running(GroupId::METADATA, other).await {
             return None;
         }
         if self.context.metadata.address_of(other).as_ref() == Some(address) {
@@ -71,6 +71,13 @@ impl Cluster {
     /// Returns the information with which the server that was registered as `node` starts.
     fn admission(&self, node: u64) -> Admission {
         let addresses = self.context.metadata.latest_addresses();
-        Admission { node, initial_members: self.context.initial_members.clone(), addresses }
+        let skipped =
+            self.context.metadata.read().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());
+        Admission {
+            node,
+            initial_members: self.context.initial_members.clone(),
+            addresses,
+            skipped: skipped.unwrap_or_default(),
+        }
     }
 }

@@ -6,7 +6,7 @@ use super::{Cluster, RESPONSE_TIMEOUT};
 use crate::{
     consensus::{NodeId, StateRole},
     env,
-    group::{GroupId, server_of},
+    group::{GroupId, describe_group, server_of},
     metadata::{MemberState, Placement},
     protocol::{
         DiskReport, GroupOverview, GroupsReport, ReplicaReport, Request, Response, ServerLoad, ServerReport,
@@ -29,30 +29,21 @@ impl Cluster {
 
     /// Returns the name by which reports know a group. It is empty for the main group.
     pub(super) fn name_of(&self, group: GroupId) -> String {
-        self.context
-            .metadata
-            .read()
-            .groups
-            .group(group)
-            .map(|placement| placement.name.clone())
-            .unwrap_or_default()
+        self.context.metadata.read().name_of(group)
     }
 
     /// Names a group for an operator.
     pub(super) fn describe(&self, group: GroupId) -> String {
-        match self.context.metadata.read().groups.group(group) {
-            Some(placement) => format!("the group {}", placement.name),
-            None if group == GroupId::MAIN => "the main group".to_owned(),
-            None => format!("the group {group}"),
-        }
+        describe_group(&self.name_of(group))
     }
 
     /// Returns the report on this server, without waiting.
     pub(crate) fn report(&self) -> ServerReport {
         let impaired = self.check_progress();
-        let (status, context, named) = (self.main.node.status(), &self.context, self.named_statuses());
+        let (status, context, named) = (self.status(), &self.context, self.named_statuses());
+        let main = self.main_replica();
         let connected = context.transport.iter().flat_map(|transport| transport.connected_peers());
-        let (totals, connected) = (self.main.node.totals(), connected.map(|peer| peer.0).collect());
+        let (totals, connected) = (main.node.totals(), connected.map(|peer| peer.0).collect());
         let failed = named.iter().filter_map(|(_, status)| status.failure.as_deref()).take(FAILURES_MAX);
         let (core, (quorums, impaired)) = (&status.core, self.quorums(&status, &named, impaired));
         ServerReport {
@@ -60,8 +51,8 @@ impl Cluster {
             node: core.id.0,
             address: context.metadata.address_of(core.id).unwrap_or_default(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
-            state_version: self.main.state_version(),
-            known_state_version: self.main.known_version(),
+            state_version: main.state_version(),
+            known_state_version: main.known_version(),
             clock_ms: env::unix_millis(),
             uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
             role: role_of(&status),
@@ -162,7 +153,7 @@ impl Cluster {
             }
         };
         let groups = &self.context.metadata.read().groups;
-        groups.groups().filter(|(group, _)| *group > after).take(max).map(overview).collect()
+        groups.named().filter(|(group, _)| *group > after).take(max).map(overview).collect()
     }
 
     /// Returns the named groups that this server leads.
@@ -199,7 +190,7 @@ impl Cluster {
         let load = |(id, led): (NodeId, Option<LedGroups>)| ServerLoad {
             id,
             address: addresses.get(&id).cloned().unwrap_or_default(),
-            replicas: groups.groups().filter(|(_, placement)| placement.replica_on(id).is_some()).count(),
+            replicas: groups.named().filter(|(_, placement)| placement.replica_on(id).is_some()).count(),
             leads: led.map(|led| led.into_iter().filter_map(name).collect()),
         };
         leaders.into_iter().map(load).collect()

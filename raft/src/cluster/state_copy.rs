@@ -2,11 +2,23 @@
 //!
 //! It consists of the length of a header (8 bytes, little-endian), the header, and the state.
 
-use std::io::{self, Read as _, Write};
+use std::{
+    io::{self, Read as _, Write},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
-use crate::{client::Download, consensus::EntryId, env::sync::Mutex, metadata::codec, runtime::Export, wire};
+use crate::{
+    client::{Connection, Download},
+    consensus::EntryId,
+    env::sync::Mutex,
+    group::GroupId,
+    protocol::{RepairRequest, Request},
+    runtime::Export,
+    util::codec,
+    wire,
+};
 
 /// The term and the index of the last entry in a copy, and the membership as of that entry.
 type Header = (u64, u64, Bytes);
@@ -17,8 +29,16 @@ pub(super) fn write(Export { last, membership, write }: Export, output: &mut dyn
     write(output)
 }
 
-/// Reads the header of a copy. The state is read when the returned value writes it.
-pub(super) fn read(mut download: Download) -> io::Result<Export> {
+/// Asks another server for a state, and reads the header. The state is read when the returned value writes it. The arguments are
+/// those of [`RepairRequest::State`].
+pub(super) fn fetch(
+    connection: Arc<Connection>,
+    group: GroupId,
+    at_least: u64,
+    is_chosen: bool,
+) -> io::Result<Export> {
+    let mut download =
+        Download::of(connection, &Request::Repair(RepairRequest::State { group, at_least, is_chosen }))?;
     let (mut length, mut header) = ([0; 8], Vec::new());
     download.read_exact(&mut length)?;
     download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;

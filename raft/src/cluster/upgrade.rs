@@ -18,8 +18,9 @@ use super::{Cluster, PROBE_TIMEOUT};
 use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
-    metadata::SystemCommand,
+    metadata::{MemberChange, MetadataCommand},
     protocol::{Request, Response, VersionSupport},
+    sessions::SystemCommand,
 };
 
 impl Cluster {
@@ -29,7 +30,6 @@ impl Cluster {
         let mut outdated = self.context.versions.outdated();
         outdated.retain(|group| {
             self.replica(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
-                && !self.context.failures.suspended_in(*group).begin_version
         });
         outdated
     }
@@ -39,7 +39,7 @@ impl Cluster {
     pub(super) async fn upgrade(self: Arc<Self>) -> Option<String> {
         // A server that was just started may not have applied the command yet that has switched to the version.
         if !self.refresh().await {
-            return Some("the main group has no leader".to_owned());
+            return Some("the metadata have no leader".to_owned());
         }
         let (versions, groups) = (&self.context.versions, self.outdated_groups());
         let known = versions.support(&groups).into_iter().map(|support| support.known);
@@ -70,9 +70,17 @@ impl Cluster {
         for (group, version) in agreed {
             // If this command is lost, the leader repeats it.
             let command = SystemCommand::BeginVersion(version).encode_plain();
-            drop(self.replica(group).map(|replica| replica.node.propose(command)));
+            drop(self.replica(group).map(|replica| replica.submit(command)));
         }
         obstacle
+    }
+
+    /// Returns the command that reports the versions of this program, if the metadata have other ones. A new group begins with
+    /// the latest version that all its servers have reported.
+    pub(super) fn unreported_versions(&self) -> Option<MetadataCommand> {
+        let (node, versions) = (self.context.server, self.context.versions.types.lock().clone());
+        let is_new = self.context.metadata.read().members.get(node)?.versions != versions;
+        is_new.then_some(MetadataCommand::Members(MemberChange::ReportVersions { node: node.0, versions }))
     }
 
     /// Checks whether a group can get a replica on `server`. The program there must support the version of the state

@@ -9,9 +9,9 @@ use crate::{
     client::{Comparer, Contact},
     consensus::{NodeId, StateRole},
     group::{GroupId, server_of},
-    metadata::SystemCommand,
     metrics::Page,
     protocol::{Comparison, DigestRequest, DigestResponse},
+    sessions::SystemCommand,
 };
 
 /// The maximum number of differences in a report and in the metrics.
@@ -103,7 +103,7 @@ impl Cluster {
                 }
             }
             DigestRequest::Propose if leads => {
-                drop(replica.node.propose(SystemCommand::Digest(id).encode_plain()));
+                drop(replica.submit(SystemCommand::Digest(id).encode_plain()));
             }
             // After a crash, a state on disk may contain the time of the next entry, but not yet its command.
             DigestRequest::ComputeNow if status.core.applied < status.core.last_index => {

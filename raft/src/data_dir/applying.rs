@@ -28,13 +28,39 @@ use serde::{Deserialize, Serialize};
 use crate::{
     env::sync::Mutex,
     group::GroupId,
-    metadata::{Call, codec},
     storage::{FileSystem, OpenMode},
-    util::{atomic_file, resource_errors::is_damage},
+    util::{atomic_file, codec, resource_errors::is_damage},
 };
 
 /// The size of a record: a checksum, the length of the value, and the encoded group, index and mark, followed by zeros.
 const RECORD_BYTES: usize = 64;
+
+/// A method that changes the user's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Method {
+    BeginEpoch,
+    AdvanceTime,
+    BeginVersion,
+    Apply,
+}
+
+/// The call of a method for the entry at `index` of the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) index: u64,
+    pub(crate) method: Method,
+}
+
+impl Method {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::BeginEpoch => "begin_epoch",
+            Self::AdvanceTime => "advance_time",
+            Self::BeginVersion => "begin_version",
+            Self::Apply => "apply",
+        }
+    }
+}
 
 /// What a replica is doing. If a start finds a mark, the process has ended during that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -113,13 +139,6 @@ impl Applying {
     pub(crate) fn on_stopped(&self, group: GroupId, applied: u64) {
         if applied > self.applied_before(group) {
             let _written = self.write(group, false, |record| record.applied = applied);
-        }
-    }
-
-    /// Records that a call at `index` is skipped. If an earlier run has gone past it, what that run did from there on is void.
-    pub(crate) fn on_skipped(&self, group: GroupId, index: u64) {
-        if index <= self.applied_before(group) {
-            let _written = self.write(group, true, |record| record.applied = index.saturating_sub(1));
         }
     }
 

@@ -11,9 +11,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     env::OpenMode,
     error::ServerError,
-    metadata::codec,
     storage::FileSystem,
-    util::{atomic_file, resource_errors::is_shortage},
+    util::{atomic_file, codec, resource_errors::is_shortage},
 };
 
 const PAGE: usize = 4096;

@@ -3,7 +3,7 @@
 //! ```text
 //! lock            held by the process that runs the server
 //! identity        which server of which cluster this is
-//! skips           which calls to the states are skipped, and which such decisions the server awaits
+//! skips           which commands are skipped, and which such decisions the server awaits
 //! applying        how far the replicas had applied their logs, and in which call the process has ended
 //! restoring       exists until a restore or a recovery has finished this directory
 //! incarnations    the stores that the other servers are known by
@@ -31,11 +31,11 @@ use slog::{Logger, warn};
 pub(crate) use self::predecessor::example;
 pub use self::restored::RestoredClusterError;
 pub(crate) use self::{
-    applying::{AbortTracker, Applying},
+    applying::{AbortTracker, Applying, Call, Method},
     identity::{Identity, IdentityFile, Stage, read_identity},
-    predecessor::{Predecessor, metadata_command, read_metadata, write_initial_snapshot},
+    predecessor::{Predecessor, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,
-    skips::{GroupSkips, Skips},
+    skips::Skips,
 };
 use crate::{
     error::ServerError,
@@ -146,7 +146,7 @@ impl DataDir {
         States::new(Arc::clone(&self.files), self.join("states"))
     }
 
-    /// Returns the calls to the states that are skipped, and the promises to await such decisions.
+    /// Returns the commands that are skipped, and the promises to await such decisions.
     pub(crate) fn skips(&self) -> Result<Skips, ServerError> {
         Skips::open(Arc::clone(&self.files), self.join("skips"))
     }

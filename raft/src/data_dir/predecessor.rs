@@ -1,15 +1,16 @@
-//! Reads the metadata of a cluster from the data of its main group, without running it. A [restored
+//! Reads the metadata of a cluster from the data of their group, without running it. A [restored
 //! cluster](super::RestoredCluster) continues with these data.
 
-use std::io::{self, Read, Write};
+use std::io::Read;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    consensus::{Entry, EntryKind},
-    metadata::{ClusterMetadata, SystemCommand, SystemSnapshot, SystemState},
-    sessions::{SessionCommand, skip_sessions, write_no_sessions},
+    consensus::{Entry, EntryKind, SnapshotWriter},
+    metadata::{ClusterMetadata, MetadataCommand},
+    sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
     state_machine::RestoreError,
+    util::codec,
 };
 
 /// What a restored cluster must know about the old one.
@@ -21,30 +22,28 @@ pub(crate) struct Predecessor {
     pub(crate) free_node: u64,
 }
 
-/// Reads the metadata from the beginning of a snapshot of the main group.
+/// Reads a snapshot of the metadata.
 pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, RestoreError> {
-    skip_sessions(snapshot)?;
-    let cluster = SystemSnapshot::read(snapshot)?.cluster;
-    cluster.ok_or_else(|| RestoreError::new("this is not a snapshot of the main group"))
+    SnapshotHeader::read(snapshot)?;
+    let mut bytes = Vec::new();
+    snapshot.read_to_end(&mut bytes)?;
+    codec::decode(&bytes).map_err(RestoreError::new)
 }
 
-/// Returns the command in an entry of the main group, if it changes the metadata.
-pub(crate) fn metadata_command(entry: &Entry) -> Option<SystemCommand> {
+/// Returns the command in an entry of the metadata's log, if it has one.
+pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
     let command = SessionCommand::decode(entry.data()).ok().filter(|_| entry.kind() == EntryKind::Normal)?;
-    let command = SystemCommand::decode(command.payload()?).ok()??;
-    matches!(command, SystemCommand::Members(_) | SystemCommand::Groups(_) | SystemCommand::Supersede(_))
-        .then_some(command)
+    codec::decode(command.payload()?).ok()
 }
 
-/// Writes a snapshot without the user's state, so that the group begins with the initial state of the program. Only the
-/// main group has the metadata of the `cluster`. If entries follow, `epoch` must be the one in which they were first applied.
-pub(crate) fn write_initial_snapshot(
-    epoch: u64,
-    cluster: Option<ClusterMetadata>,
-    output: &mut dyn Write,
-) -> io::Result<()> {
-    write_no_sessions(output)?;
-    SystemSnapshot { state: SystemState::new(epoch), cluster }.write(output)
+/// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial state of the program. If
+/// entries follow, `system` must be the one with which they were first applied.
+pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> SnapshotWriter {
+    let state = metadata.map(codec::encode).unwrap_or_default();
+    Box::new(move |output| {
+        SnapshotHeader { system, sessions: StoredSessions::default() }.write(output)?;
+        output.write_all(&state)
+    })
 }
 
 /// Returns a cluster with this number of servers, and with one group that has replicas on all of them.
@@ -55,7 +54,12 @@ pub(crate) fn example(servers: u64, group: &str) -> (crate::metadata::InitialMem
     let member = |number| InitialMember { address: format!("{number}:1"), store: number, created_ms: 1 };
     let initial = crate::metadata::InitialMembers::new((1..=servers).map(member)).unwrap();
     let mut metadata = ClusterMetadata::new(&initial);
-    let create = GroupChange::Create { name: group.to_owned(), servers: Vec::new(), clock_ms: 1 };
-    metadata.apply(SystemCommand::Groups(create));
+    let create = GroupChange::Create {
+        name: group.to_owned(),
+        servers: Vec::new(),
+        clock_ms: 1,
+        state_type: String::new(),
+    };
+    metadata.apply(MetadataCommand::Groups(create));
     (initial, metadata)
 }

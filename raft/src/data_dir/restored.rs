@@ -17,13 +17,15 @@
 //! `identity`, and that file is written last. The file `restoring` marks such a directory, so that the next attempt may clear it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use super::{IdentityFile, Predecessor, Stage};
+use bytes::Bytes;
+
+use super::{IdentityFile, Predecessor, Stage, initial_snapshot};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, SnapshotWriter,
@@ -31,7 +33,8 @@ use crate::{
     },
     group::GroupId,
     logging,
-    metadata::{Admission, InitialMember, InitialMembers, Supersede, SystemCommand},
+    metadata::{Admission, InitialMember, InitialMembers, MetadataCommand, Supersede},
+    sessions::{SessionCommand, SystemCommand, SystemState},
     storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
 };
 
@@ -120,14 +123,22 @@ impl RestoredCluster {
     }
 
     /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that the group
-    /// keeps its only replica.
+    /// keeps its only replica. The commands at the `skipped` indexes are replaced too.
     pub(crate) fn add_entries<'a>(
         &mut self,
         group: GroupId,
         entries: impl IntoIterator<Item = &'a Entry>,
+        skipped: &BTreeSet<u64>,
     ) -> Result<(), RestoredClusterError> {
         let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
         let keep = |entry: &Entry| match entry.kind() {
+            EntryKind::Normal if skipped.contains(&entry.id.index.0) => {
+                // The session and the time stay.
+                let payload =
+                    SessionCommand::decode(entry.data()).ok().and_then(|it| it.payload().map(Bytes::len));
+                let head = &entry.data()[..entry.data().len() - payload.unwrap_or_default()];
+                Entry::command(entry.id, [head, &SystemCommand::Skipped.encode()].concat())
+            }
             EntryKind::Normal | EntryKind::Noop => entry.clone(),
             EntryKind::ConfChange => Entry::noop(entry.id),
         };
@@ -141,22 +152,26 @@ impl RestoredCluster {
     }
 
     /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
-    /// `identity`. Groups that were not added are removed from the placement table.
+    /// `identity`. Groups that were not added are removed, except that the main group begins again.
     pub(crate) fn finish(mut self) -> Result<Admission, RestoredClusterError> {
         let IdentityFile { store, created_ms: clock_ms, .. } = self.identity;
         let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
-        let groups = runs(self.groups.keys().copied().filter(|group| *group != GroupId::MAIN));
-        if let Some(main) = self.groups.get_mut(&GroupId::MAIN) {
-            main.append_command(&SystemCommand::Supersede(Supersede {
-                predecessor,
-                node,
-                store,
-                clock_ms,
-                groups,
-            }))?;
+        if !self.groups.contains_key(&GroupId::MAIN) {
+            self.add_group(
+                GroupId::MAIN,
+                EntryId::new(1, 1),
+                initial_snapshot(SystemState::new(0, 1), None),
+            )?;
         }
-        for replica in self.groups.values_mut() {
-            replica.append_command(&SystemCommand::BeginEpoch(clock_ms))?;
+        let groups = runs(self.groups.keys().copied().filter(|group| *group > GroupId::MAIN));
+        let supersede = MetadataCommand::Supersede(Supersede { predecessor, node, store, clock_ms, groups });
+        for (group, replica) in &mut self.groups {
+            let begin_epoch = || SystemCommand::BeginEpoch(clock_ms).encode_plain();
+            replica.append_command(if *group == GroupId::METADATA {
+                supersede.encode()
+            } else {
+                begin_epoch()
+            })?;
         }
         self.groups.clear();
         let member = InitialMember { address: String::new(), store, created_ms: clock_ms };
@@ -176,9 +191,9 @@ impl RestoredCluster {
 }
 
 impl NewReplica {
-    fn append_command(&mut self, command: &SystemCommand) -> Result<(), RestoredClusterError> {
+    fn append_command(&mut self, command: Bytes) -> Result<(), RestoredClusterError> {
         let id = EntryId { index: self.last.index.next(), ..self.last };
-        self.append(vec![Entry::command(id, command.encode_plain())])
+        self.append(vec![Entry::command(id, command)])
     }
 
     fn append(&mut self, entries: Vec<Entry>) -> Result<(), RestoredClusterError> {

@@ -73,10 +73,8 @@ kinds! {
     LeaderUnreachable: "leader_unreachable", Critical, Level, 0 s, "this server can send to its leader again, or no longer follows it";
     CatchingUp: "catching_up", Critical, Level, 60 s, "the replica has caught up";
     ReplicasDiffer: "replicas_differ", Warning, Level, 0 s, "the replicas no longer differ";
-    Suspended: "suspended", Warning, Level, 0 s, "no method of the state is suspended any more";
     GroupNotStarted: "group_not_started", Critical, Level, 60 s, "the program has started the group, or no longer needs to";
     ReplicaNotReconciled: "replica_not_reconciled", Warning, Level, 0 s, "the replicas on this server can be started and deleted again";
-    RebuildFailed: "rebuild_failed", Warning, Edge, 0 s, "no rebuild has failed for a minute";
 
     // Other members.
     MemberSilent: "member_silent", Warning, Level, 0 s, "{} is no longer a silent member";

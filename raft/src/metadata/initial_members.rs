@@ -1,12 +1,14 @@
 //! The servers with which a cluster began, and what a server must know to start as a member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
 
-use super::codec;
-use crate::consensus::{Membership, NodeId};
+use crate::{
+    consensus::{Membership, NodeId},
+    util::codec,
+};
 
 /// One of the servers with which a cluster begins.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -61,7 +63,7 @@ impl InitialMembers {
         self.members.iter().map(|member| &member.address)
     }
 
-    /// Returns the membership with which the main group begins.
+    /// Returns the membership with which the metadata and the main group begin.
     pub(crate) fn membership(&self) -> Membership {
         Membership::of_voters(self.nodes().map(|(node, _)| node))
     }
@@ -89,6 +91,8 @@ pub(crate) struct Admission {
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
     pub(crate) addresses: BTreeMap<u64, String>,
+    /// The commands of the main group that were skipped before this server joined. Its replica starts before it has the metadata.
+    pub(crate) skipped: BTreeSet<u64>,
 }
 
 impl Admission {
@@ -96,7 +100,7 @@ impl Admission {
     pub(crate) fn of_initial_member(initial_members: InitialMembers, store: u64) -> Self {
         let addresses = initial_members.nodes().map(|(node, member)| (node.0, member.address.clone()));
         let node = initial_members.node_of(store).map_or(0, |node| node.0);
-        Self { node, addresses: addresses.collect(), initial_members }
+        Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
     }
 
     pub(crate) fn node(&self) -> NodeId {

@@ -38,16 +38,18 @@ pub(crate) struct Member {
     pub(crate) is_lost: bool,
     /// The server that leaves when this one has joined.
     pub(crate) replaces: Option<u64>,
+    /// The latest versions that its program has reported to support, by the names of the states' types. Version 1 is left out.
+    pub(crate) versions: BTreeMap<String, u32>,
 }
 
 /// The relation of a server to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberState {
-    /// It is new, and gets its role when its replicas of all groups have caught up.
+    /// It is new, and gets its role when it has caught up.
     Joining,
-    /// It is being promoted or demoted, and the main group may still have it in the other role.
+    /// It is being promoted or demoted, and the group of the metadata may still have it in the other role.
     Changing,
-    /// It has its role in the main group.
+    /// It has its role in the group of the metadata. Each other group follows by itself.
     Settled,
     /// It is being removed.
     Leaving,
@@ -88,6 +90,8 @@ pub(crate) enum MemberChange {
     Promote { node: u64, generation: u64 },
     /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Dismiss`](Self::Dismiss).
     Demote { node: u64, generation: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
+    /// Records the [versions](Member::versions) that the program of this node supports.
+    ReportVersions { node: u64, versions: BTreeMap<String, u32> },
 }
 
 /// The result of a [`MemberChange`].
@@ -118,7 +122,16 @@ impl NewMember {
 
 impl Member {
     const fn new(address: String, store: u64, state: MemberState) -> Self {
-        Self { address, store, state, is_learner: false, generation: 0, is_lost: false, replaces: None }
+        Self {
+            address,
+            store,
+            state,
+            is_learner: false,
+            generation: 0,
+            is_lost: false,
+            replaces: None,
+            versions: BTreeMap::new(),
+        }
     }
 
     /// Returns whether it is a voter that is not being removed or demoted.
@@ -193,7 +206,7 @@ impl MemberTable {
         self.matching(|member| member.is_learner && member.state != MemberState::Leaving)
     }
 
-    /// Returns the servers that can have replicas of named groups.
+    /// Returns the servers that can have replicas.
     pub(super) fn servers(&self) -> PlacementTargets {
         let joining = self.members.iter().filter(|(_, member)| member.awaits_vote());
         // A learner keeps all its replicas until its promotion is complete, because that may be cancelled.
@@ -247,6 +260,10 @@ impl MemberTable {
                     member.replaces = Some(old);
                     member.set_role(role.unwrap_or(member.is_learner));
                 }
+                MemberReply::Done
+            }
+            MemberChange::ReportVersions { node, versions } => {
+                self.members.entry(node).and_modify(|member| member.versions = versions);
                 MemberReply::Done
             }
             MemberChange::CancelJoin(node) => match self.members.get(&node) {

@@ -8,8 +8,8 @@
 //! because the group may still need them. A server deletes its replica when the table no longer lists it.
 //!
 //! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
-//! and gives new replicas to groups that have too few. While a server is joining, these replicas are learners. So no group
-//! depends on a new server until that has received the states of all its groups.
+//! and gives new replicas to groups that have too few. While a server is joining, these replicas are learners. After that, each group
+//! gives its replica a vote when that has caught up, independently of the other groups.
 //!
 //! A server that is a read replica has a learner of every group, and never a voter.
 
@@ -22,13 +22,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::group::Placement;
-use super::system::Supersede;
+use super::cluster::Supersede;
 use crate::{
     consensus::NodeId,
     group::{GroupId, replica_on, server_of},
 };
 
-/// All groups of a cluster except the main group.
+/// All groups of a cluster except that of the metadata.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(from = "StoredTable")]
 pub(crate) struct PlacementTable {
@@ -60,13 +60,30 @@ struct StoredTable {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupChange {
     /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses the servers.
-    Create { name: String, servers: Vec<u64>, clock_ms: u64 },
+    /// The group begins with the latest version of `state_type` that all its servers have reported.
+    Create { name: String, servers: Vec<u64>, clock_ms: u64, state_type: String },
     /// Removes the group with this id.
     Remove(GroupId),
     /// Moves a replica from `old` to `new`.
     Replace { group: GroupId, old: u64, new: u64 },
     /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader sends this.
     Settle { group: GroupId, generation: u64 },
+    /// Skips a command, unless the round or the members of the group have changed.
+    Skip(Skip),
+    /// Ends this [round](Placement::skip_round) without a skip, unless it has ended already.
+    EndSkipRound { group: GroupId, round: u64 },
+}
+
+/// The decision to skip a command: see [`failure`](crate::replica::failure).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Skip {
+    pub(crate) group: GroupId,
+    pub(crate) index: u64,
+    /// The round in which all replicas of this [generation](Placement::generation) have promised, except those that have `left`.
+    pub(crate) round: u64,
+    pub(crate) generation: u64,
+    /// Replicas that were being removed, and are no longer members.
+    pub(crate) left: Vec<NodeId>,
 }
 
 /// The result of a [`GroupChange`].
@@ -91,7 +108,7 @@ pub(crate) enum GroupReply {
 /// The node ids of the servers among which replicas are placed.
 #[derive(PartialEq, Eq, Default)]
 pub(crate) struct PlacementTargets {
-    /// The voters of the main group that are not being removed. Only these get voters of other groups.
+    /// The voters that are not being removed. Only these get voters of groups.
     pub(crate) voters: BTreeSet<u64>,
     /// The servers that will be voters when they have caught up, each with the one that it replaces.
     pub(crate) joining: BTreeMap<u64, Option<u64>>,
@@ -114,6 +131,18 @@ const fn replicas_for(servers: usize) -> usize {
 const RESTORE_GAP: u32 = 1 << 20;
 
 impl PlacementTable {
+    /// Returns the table of a new cluster, which has only the main group.
+    pub(super) fn new(servers: &PlacementTargets, epoch: u64) -> Self {
+        let mut table = Self { last: GroupId::MAIN.0, epoch, ..Self::default() };
+        table.put(GroupId::MAIN, Placement::everywhere(&servers.voters, epoch));
+        table
+    }
+
+    /// Returns all groups but the main group, in the order of their ids.
+    pub(crate) fn named(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
+        self.groups().filter(|(group, _)| *group != GroupId::MAIN)
+    }
+
     /// Returns all groups in the order of their ids.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
         self.groups.iter().map(|(group, placement)| (*group, placement))
@@ -126,7 +155,7 @@ impl PlacementTable {
 
     /// Returns the id of the group with this name.
     pub(crate) fn find(&self, name: &str) -> Option<GroupId> {
-        self.names.get(name).copied()
+        self.names.get(name).copied().filter(|group| *group != GroupId::MAIN)
     }
 
     /// Returns whether the group was created and removed again. Returns `false` for a group that this server does not
@@ -162,27 +191,43 @@ impl PlacementTable {
         Some(format!("{count} groups still have replicas on {server}. {}", first.describe_move()))
     }
 
-    /// Applies a command. Returns the reply, and the group that has changed.
+    /// Applies a command. Returns the reply, and the group that has changed. `version_on` returns what a server has reported
+    /// for a type of state.
     pub(crate) fn apply(
         &mut self,
         change: GroupChange,
         servers: &PlacementTargets,
+        version_on: impl Fn(NodeId, &str) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
         match change {
-            GroupChange::Create { name, servers: on, clock_ms } => self.create(name, &on, clock_ms, servers),
-            GroupChange::Remove(group) if self.take(group).is_some() => (GroupReply::Done, Some(group)),
+            GroupChange::Create { name, servers: on, clock_ms, state_type } => {
+                self.create(name, &on, clock_ms, servers, |server| version_on(server, &state_type))
+            }
+            GroupChange::Remove(group) if group != GroupId::MAIN && self.take(group).is_some() => {
+                (GroupReply::Done, Some(group))
+            }
             GroupChange::Remove(_) => (GroupReply::Done, None),
             GroupChange::Replace { group, old, new } => {
                 let reply = self.replace(group, old, new, &servers.voters);
                 (reply, Some(group).filter(|_| reply == GroupReply::Done))
             }
-            GroupChange::Settle { group, generation } => {
-                let Some(mut placement) = self.take(group) else { return (GroupReply::NoGroup, None) };
-                placement.settle(generation);
-                self.put(group, placement);
-                (GroupReply::Done, Some(group))
+            GroupChange::Settle { group, generation } => self.change(group, |it| it.settle(generation)),
+            GroupChange::Skip(skip) => self.change(skip.group, |it| it.skip(&skip)),
+            GroupChange::EndSkipRound { group, round } => {
+                self.change(group, |it| it.skip_round += u64::from(it.skip_round == round))
             }
         }
+    }
+
+    fn change(
+        &mut self,
+        group: GroupId,
+        change: impl FnOnce(&mut Placement),
+    ) -> (GroupReply, Option<GroupId>) {
+        let Some(mut placement) = self.take(group) else { return (GroupReply::NoGroup, None) };
+        change(&mut placement);
+        self.put(group, placement);
+        (GroupReply::Done, Some(group))
     }
 
     fn create(
@@ -191,6 +236,7 @@ impl PlacementTable {
         on: &[u64],
         clock_ms: u64,
         servers: &PlacementTargets,
+        version_on: impl Fn(NodeId) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
         if let Some(group) = self.find(&name) {
             return (GroupReply::Is(group), None);
@@ -203,6 +249,7 @@ impl PlacementTable {
         self.fill(&mut placement, &servers.voters, &BTreeSet::new());
         servers.learners.iter().for_each(|server| placement.add_learner(*server));
         placement.begin();
+        placement.version = placement.replicas().map(server_of).map(version_on).min().flatten().unwrap_or(1);
         (self.last, self.epoch) = (last, placement.epoch);
         self.put(GroupId(last), placement);
         (GroupReply::Is(GroupId(last)), Some(GroupId(last)))
@@ -257,7 +304,8 @@ impl PlacementTable {
         let Supersede { node, clock_ms, groups, .. } = command;
         let before: Vec<_> = self.groups.keys().copied().collect();
         for group in &before {
-            let goes_on = groups.iter().any(|(first, last)| (first..=last).contains(&group));
+            let goes_on =
+                *group == GroupId::MAIN || groups.iter().any(|(first, last)| (first..=last).contains(&group));
             if let Some(mut placement) = self.take(*group)
                 && goes_on
             {

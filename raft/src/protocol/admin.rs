@@ -36,14 +36,11 @@ pub(crate) enum AdminRequest {
         server: u64,
         from: u64,
     },
-    /// Skips the call to a group's state that has failed at `index`. The servers in `without` need not promise.
+    /// Skips the command at which a group's state has failed.
     Skip {
         group: GroupId,
         index: u64,
-        without: Vec<u64>,
     },
-    /// Resumes the methods of a group's state that a skip has suspended.
-    Resume(GroupId),
     /// Makes this learner a voter.
     Promote(u64),
     /// Makes this voter a learner.

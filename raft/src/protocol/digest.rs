@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
+use crate::group::describe_group;
+
 /// A step of a comparison. The caller sends each step to all servers with a replica, and chooses a random id for all of
 /// them. Each step is answered at once, and is safe to repeat.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -103,7 +105,7 @@ impl Comparison {
 impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, index, states, unchecked, .. } = self;
-        let group = if group.is_empty() { "the main group".to_owned() } else { format!("the group {group}") };
+        let group = describe_group(group);
         let (servers, first) = (self.servers(), self.first_suspect());
         match states.len() {
             0 => write!(f, "the replicas of {group} are unchecked")?,

@@ -8,10 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Batch, Request};
 use crate::{
     group::GroupId,
-    metadata::{SystemReply, codec},
     runtime::{Consistency, Refusal, RefusalReason},
-    sessions::{SessionResponse, StoredResponse},
-    state_machine::RestoreError,
+    sessions::SessionResponse,
     transport::tcp::Role,
 };
 
@@ -30,9 +28,6 @@ pub(crate) enum GroupRequest {
     TransferLeader { to: u64 },
     /// Returns a [`ReplicaReport`](super::ReplicaReport).
     Report,
-    /// Makes one attempt to skip the call that has failed at `index`. Only the leader can do this. The servers in `without` need
-    /// not promise. Answered like [`VoteOnSkip`](Request::VoteOnSkip).
-    Skip { index: u64, without: Vec<u64> },
     /// Like `Routing`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
     /// election, the client learns the result as soon as there is one.
     AwaitLeader,
@@ -65,24 +60,12 @@ pub(crate) enum ReadResult {
     Failed(String),
 }
 
-/// The reply of a group's state machine to a command. Sessions store it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Reply {
-    /// The encoded reply of the user's state.
-    User(Bytes),
-    System(SystemReply),
-    /// An operator has skipped the command, because the state has failed at it.
-    Skipped,
-    /// The command was applied, but its reply cannot be encoded or sent, for this reason.
-    NotEncoded(String),
-}
-
 /// The responses to the commands of a batch, in their order. The outcome of a command is unknown if it has `None`, or if the
 /// list ends before it.
-pub(crate) type Replies = Vec<Option<SessionResponse<Reply>>>;
+pub(crate) type Replies = Vec<Option<SessionResponse>>;
 
 /// Returns the bytes of the user's data in a response.
-pub(crate) fn reply_size(response: Option<&SessionResponse<Reply>>) -> usize {
+pub(crate) fn reply_size(response: Option<&SessionResponse>) -> usize {
     if let Some(SessionResponse::Applied(reply)) = response { reply.size() } else { 0 }
 }
 
@@ -169,24 +152,6 @@ impl ReadResult {
             Self::Failed(reason) => reason.len(),
             Self::Unchanged | Self::NotReadOnly | Self::UnknownCommand => 0,
         }
-    }
-}
-
-impl StoredResponse for Reply {
-    fn encode(&self, out: &mut Vec<u8>) {
-        codec::append(self, out);
-    }
-
-    fn size(&self) -> usize {
-        match self {
-            Self::User(reply) => reply.len(),
-            Self::NotEncoded(reason) => reason.len(),
-            Self::System(_) | Self::Skipped => 0,
-        }
-    }
-
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
-        codec::decode(&bytes).map_err(RestoreError::new)
     }
 }
 

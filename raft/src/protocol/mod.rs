@@ -16,23 +16,28 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use self::digest::Comparison;
-pub use self::report::{
-    DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport, ServerLoad,
-    ServerReport,
-};
 pub(crate) use self::{
     admin::AdminRequest,
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
     digest::{DigestRequest, DigestResponse, ReplicaDigest},
-    group::{GroupRequest, Read, ReadResult, Reason, Replies, Reply, Routing, reply_size},
+    group::{GroupRequest, Read, ReadResult, Reason, Replies, Routing, reply_size},
     repair::{RepairRequest, ReplicaSummary},
     report::{hexadecimal, to_json},
     startup::{BootstrapState, VersionSupport},
 };
+pub use self::{
+    digest::Comparison,
+    report::{
+        DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport, ServerLoad,
+        ServerReport,
+    },
+};
+pub(crate) use crate::sessions::Reply;
 use crate::{
+    consensus::NodeId,
     group::GroupId,
-    metadata::{Admission, NewMember, Skip, codec},
+    metadata::{Admission, NewMember},
+    util::codec,
 };
 
 /// A request to a server.
@@ -72,18 +77,12 @@ pub(crate) enum Request {
     Join { new_member: NewMember, clock_ms: u64 },
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
     Versions(Vec<GroupId>),
-    /// Asks whether the server's replica has failed at the call that `skip` names. If it `promises`, it then durably promises to
-    /// await that decision. Answered by [`Response::Done`], by [`Response::Failed`] if it has made the call, or else by
-    /// [`Response::InProgress`].
-    VoteOnSkip { group: GroupId, skip: Skip, promises: bool },
-    /// Asks a joining server whether it has caught up in all its groups. Answered by [`Response::Done`] or
-    /// [`Response::InProgress`].
-    JoinProgress,
+    /// Asks whether the server has certainly not applied the command at `index`. With a `round`, it then durably promises not to apply
+    /// it before that has ended. Answered by [`Response::Promised`], by [`Response::Failed`] if the command cannot be skipped, or else
+    /// by [`Response::InProgress`].
+    PromiseSkip { group: GroupId, index: u64, round: Option<u64> },
     /// Like [`Group`](Self::Group), from a server that has no replica of the group. It is not forwarded again.
     Forwarded { group: GroupId, request: GroupRequest },
-    /// Begins a copy of the server's replica that contains more entries than `after`, for a replica that is rebuilt.
-    /// Answered by [`Response::Download`].
-    CopyReplica { group: GroupId, after: u64 },
     /// Asks which of these groups the server could [export](Self::Export). Answered by [`Response::Obstacles`].
     CanExport(Vec<GroupId>),
     /// Has all replicas of the server hold new commands back for this time, or ends that with a time of zero. Answered by
@@ -184,6 +183,8 @@ pub(crate) enum Response {
     Entries(Vec<Bytes>),
     /// The next responses to a batch of commands, if all of them are too large for one message. More follow with the same id.
     Partial(Replies),
+    /// The server has not applied the command. If it has failed there, these are the members of the group.
+    Promised(Vec<NodeId>),
 }
 
 /// The id of a response that belongs to no request.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{AdminRequest, DigestRequest, GroupRequest, Reason, Request, Response};
 use crate::{
-    metadata::SystemCommand,
-    sessions::SessionCommand,
+    group::GroupId,
+    sessions::{SessionCommand, SystemCommand},
     transport::tcp::Role::{self, Admin, Client, Server},
 };
 
@@ -28,8 +28,8 @@ impl Request {
     /// Returns the weakest role that may send this request, or `None` if no caller may.
     fn required_role(&self) -> Option<Role> {
         Some(match self {
-            Self::Group { request, .. } => of_group_request(request)?,
-            Self::Forwarded { request, .. } => of_group_request(request)?.max(Server),
+            Self::Group { group, request } => of_group_request(*group, request)?,
+            Self::Forwarded { group, request } => of_group_request(*group, request)?.max(Server),
             Self::Admin { request, .. } => of_operation(request),
             Self::Digest { request, .. } => of_digest_step(request),
             Self::FindGroup { .. } => Client,
@@ -43,11 +43,9 @@ impl Request {
             Self::Bootstrap { .. }
             | Self::Join { .. }
             | Self::Versions(_)
-            | Self::VoteOnSkip { .. }
+            | Self::PromiseSkip { .. }
             | Self::Locate { .. }
             | Self::Repair(_)
-            | Self::JoinProgress
-            | Self::CopyReplica { .. }
             | Self::CanExport(_)
             | Self::Pause { .. }
             | Self::Export(_) => Server,
@@ -55,16 +53,23 @@ impl Request {
     }
 }
 
-fn of_group_request(request: &GroupRequest) -> Option<Role> {
+fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
     Some(match request {
+        // A server changes the metadata only through its own node, after it has checked that this is safe.
+        GroupRequest::Propose(commands) if group == GroupId::METADATA => commands
+            .0
+            .iter()
+            .all(|command| SessionCommand::decode(command) == Ok(SessionCommand::PassTime))
+            .then_some(Server)?,
+        GroupRequest::Read { .. } if group == GroupId::METADATA => return None,
         GroupRequest::Propose(commands) => commands
             .0
             .iter()
             .try_fold(Client, |role, command| Some(role.max(of_session_command(command)?)))?,
         GroupRequest::Read { .. } | GroupRequest::Routing | GroupRequest::AwaitLeader => Client,
         GroupRequest::Report => Admin,
-        // These are steps of operations. They leave out checks that the operations make.
-        GroupRequest::TransferLeader { .. } | GroupRequest::Skip { .. } => Server,
+        // This is a step of an operation. It leaves out checks that the operation makes.
+        GroupRequest::TransferLeader { .. } => Server,
     })
 }
 
@@ -82,16 +87,9 @@ fn of_payload(command: &[u8]) -> Option<Role> {
         // A command for the user's state.
         None => Some(Client),
         Some(SystemCommand::BeginEpoch(_)) => Some(Admin),
-        Some(SystemCommand::Resume) => Some(Server),
+
         // A server proposes these only to its own node, after it has checked that they are safe.
-        Some(
-            SystemCommand::BeginVersion(_)
-            | SystemCommand::Members(_)
-            | SystemCommand::Groups(_)
-            | SystemCommand::Supersede(_)
-            | SystemCommand::Digest(_)
-            | SystemCommand::Skip(_),
-        ) => None,
+        Some(SystemCommand::BeginVersion(_) | SystemCommand::Digest(_) | SystemCommand::Skipped) => None,
     }
 }
 
@@ -106,8 +104,7 @@ const fn of_operation(request: &AdminRequest) -> Role {
         | AdminRequest::RemoveGroup(_)
         | AdminRequest::BalanceLeaders
         | AdminRequest::Rebuild { .. }
-        | AdminRequest::Skip { .. }
-        | AdminRequest::Resume(_) => Admin,
+        | AdminRequest::Skip { .. } => Admin,
     }
 }
 

@@ -12,9 +12,10 @@ pub(crate) enum RepairRequest {
     /// Asks for the entries from `first` to `last`. Answered by [`Response::Entries`](super::Response::Entries), which may
     /// end earlier.
     Entries { group: GroupId, first: u64, last: u64 },
-    /// Begins a copy of a state that contains the entries up to `least`. Answered by
-    /// [`Response::Download`](super::Response::Download).
-    Snapshot { group: GroupId, least: u64 },
+    /// Begins a copy of a state that contains the entries up to `at_least`. Answered by
+    /// [`Response::Download`](super::Response::Download). If an operator has chosen this state as the right one, the server first makes it
+    /// its own snapshot.
+    State { group: GroupId, at_least: u64, is_chosen: bool },
 }
 
 /// What a server has of one group.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Comparison;
 use crate::{
     consensus::NodeId,
-    group::GroupId,
+    group::{GroupId, METADATA_NAME},
     health::{Condition, Kind, Severity},
     runtime::{Failure, MemberReport, Totals},
 };
@@ -229,15 +229,15 @@ pub(crate) fn to_json(report: &impl Serialize) -> Bytes {
 }
 
 impl ServerReport {
-    /// Returns the conditions because of which clients should not be sent to this server: the critical ones of the server and of
-    /// its main group. The server is **ready** if there is none. [The guide](crate::guide::health#probes) says more.
+    /// Returns the conditions because of which clients should not be sent to this server: the critical ones of the server, of
+    /// its main group and of the metadata. The server is **ready** if there is none. [The guide](crate::guide::health#probes) says more.
     pub fn readiness_failures(&self) -> impl Iterator<Item = &Condition> {
-        self.conditions
-            .iter()
-            .filter(|condition| condition.severity == Severity::Critical && condition.group.is_empty())
+        self.conditions.iter().filter(|condition| {
+            condition.severity == Severity::Critical && ["", METADATA_NAME].contains(&&*condition.group)
+        })
     }
 
-    /// Returns the conditions that only a restart may end: the server has stopped, or its main group is stuck. The server is
+    /// Returns the conditions that only a restart may end: the server has stopped, or one of these two groups is stuck. The server is
     /// **live** if there is none.
     pub fn liveness_failures(&self) -> impl Iterator<Item = &Condition> {
         let names = [Kind::Stopped.name(), Kind::ReplicaStalled.name()];

@@ -74,11 +74,11 @@ pub enum RecoveryError {
         /// A directory with another entry.
         other: PathBuf,
     },
-    /// The main group cannot be recovered, without which no cluster can run.
+    /// The metadata cannot be recovered, without which no cluster can run.
     #[error(
         "cannot create a new cluster from these directories: {0}. If there is no other survivor, restore a backup"
     )]
-    MainGroupLost(String),
+    MetadataLost(String),
     /// The plan [has a loss](super::Plan::has_loss), which the text describes.
     #[error(
         "{0}. If no other directory and no backup has more, call `Plan::accept_loss` to continue without that"

@@ -14,10 +14,11 @@ use super::{
 };
 use crate::{
     consensus::{Entry, EntryId, LogIndex, SnapshotWriter, Storage as _},
-    data_dir::{Predecessor, RestoredCluster, write_initial_snapshot},
+    data_dir::{Predecessor, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
     metadata::ClusterMetadata,
+    sessions::SystemState,
     storage::{DiskReader, FileSystem, OfflineLog},
 };
 
@@ -47,9 +48,9 @@ impl Plan {
         let files = &file_system();
         let open = |from: usize| Ok((from, Survivor::open(files, &self.reports[from])?));
         let survivors = self.sources().into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
-        let main = &self.choices[0];
-        // Each entry that the state may contain instead of a no-op entry may have added a server.
-        let free_node = self.free_node.saturating_add(self.padding(main).count() as u64);
+        // Each entry of the metadata that is lost may have added a server.
+        let Choice { last, end, .. } = &self.choices[0];
+        let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
         let predecessor = Predecessor { cluster: self.server.cluster, free_node };
         let mut successor = RestoredCluster::begin(Arc::clone(files), into.as_ref(), predecessor)?;
         for (done, choice) in self.choices.iter().enumerate() {
@@ -90,13 +91,17 @@ impl Plan {
             let (reader, mut next) = (&parts(range.from)?[range.part], LogIndex(range.first));
             while next <= range.last.index {
                 let entries = reader.entries(next, range.last.index, PORTION_BYTES)?;
-                successor.add_entries(group, &entries)?;
+                successor.add_entries(group, &entries, &choice.skipped)?;
                 next = entries.last_id().unwrap_or(range.last).index.next();
             }
         }
         let mut padding = self.padding(choice).map(Entry::noop).peekable();
         while padding.peek().is_some() {
-            successor.add_entries(group, &padding.by_ref().take(PORTION_ENTRIES).collect::<Vec<_>>())?;
+            successor.add_entries(
+                group,
+                &padding.by_ref().take(PORTION_ENTRIES).collect::<Vec<_>>(),
+                &choice.skipped,
+            )?;
         }
         Ok(())
     }
@@ -121,13 +126,13 @@ impl Plan {
 
     /// Returns a snapshot of the group's initial state.
     fn initial_snapshot(&self, group: GroupId) -> SnapshotWriter {
-        let members = &self.server.initial_members;
-        let (epoch, cluster) = if group == GroupId::MAIN {
-            (members.epoch(), Some(ClusterMetadata::new(members)))
-        } else {
-            (self.metadata.groups.group(group).map_or(0, |placement| placement.epoch), None)
-        };
-        Box::new(move |output| write_initial_snapshot(epoch, cluster.clone(), output))
+        match self.metadata.groups.group(group) {
+            Some(placement) => initial_snapshot(SystemState::new(placement.epoch, placement.version), None),
+            None => initial_snapshot(
+                SystemState::new(0, 1),
+                Some(&ClusterMetadata::new(&self.server.initial_members)),
+            ),
+        }
     }
 }
 

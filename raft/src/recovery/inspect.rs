@@ -1,9 +1,10 @@
 //! Examines the directory of a stopped server.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use super::error::RecoveryError;
@@ -11,11 +12,11 @@ use crate::{
     consensus::{
         Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
     },
-    data_dir::{Identity, metadata_command, read_identity, read_metadata},
+    data_dir::{Identity, Skips, metadata_command, read_identity, read_metadata},
     env::{file_system, fs},
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
-    runtime::open_checkpoint_marker,
+    runtime::is_checkpoint_marker,
     storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
 };
 
@@ -63,6 +64,8 @@ pub struct GroupDataReport {
     pub(super) has_state: bool,
     /// The entries that change the membership or the metadata.
     pub(super) changes: Vec<Entry>,
+    /// The commands that this server knows to be skipped.
+    pub(super) skipped: BTreeSet<u64>,
 }
 
 /// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
@@ -76,7 +79,7 @@ pub(super) struct UsableSnapshot {
     pub(super) is_initial: bool,
     /// `None` if the log no longer knows it.
     pub(super) membership: Option<Membership>,
-    /// Only in the main group, and not in its initial state.
+    /// Only in the group of the metadata, and not in its initial state.
     pub(super) metadata: Option<ClusterMetadata>,
 }
 
@@ -109,6 +112,7 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryErr
     let mut report =
         DataDirReport { directory: directory.to_owned(), server, log: None, groups: BTreeMap::new(), damage };
     let states = files.list(&directory.join("states")).unwrap_or_default();
+    let skips = Skips::open(Arc::clone(&files), directory.join("skips")).ok();
     match OfflineLog::open(files, &directory.join("log"), expected) {
         // It may be from another cluster, whose entries have the same indexes and terms.
         Ok(log) if expected.is_some_and(|expected| expected != log.incarnation()) => {
@@ -117,7 +121,11 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryErr
         Ok(log) => {
             let node = report.server.as_ref().map(|server| server.node);
             for group in log.groups() {
-                report.groups.insert(group, GroupDataReport::of(&log, group, node, &states)?);
+                let skipped = skips.as_ref().map(|skips| skips.of(group).skipped).unwrap_or_default();
+                report.groups.insert(
+                    group,
+                    GroupDataReport { skipped, ..GroupDataReport::of(&log, group, node, &states)? },
+                );
             }
             report.log = Some(log.incarnation());
             report.damage = report.damage.take().or_else(|| log.damage().map(describe));
@@ -140,7 +148,7 @@ impl DataDirReport {
         &self.directory
     }
 
-    /// Returns the data of each group. The first one is the main group, [`GroupId::MAIN`].
+    /// Returns the data of each group. The first one is  [`GroupId::METADATA`].
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &GroupDataReport)> {
         self.groups.iter().map(|(group, held)| (*group, held))
     }
@@ -154,7 +162,7 @@ impl DataDirReport {
 
     /// Returns the node id of the server.
     pub(super) fn node(&self) -> Option<NodeId> {
-        let in_log = || self.groups.get(&GroupId::MAIN)?.replica;
+        let in_log = || self.groups.get(&GroupId::METADATA)?.replica;
         self.server.as_ref().map(|server| server.node).or_else(in_log)
     }
 }
@@ -169,13 +177,14 @@ impl GroupDataReport {
     ) -> Result<Self, RecoveryError> {
         let found = log.group(group);
         let mut report = Self {
-            replica: server.filter(|_| group == GroupId::MAIN),
+            replica: server.filter(|_| group <= GroupId::MAIN),
             damage: found.damage.as_ref().map(describe),
             parts: Vec::new(),
             is_end_known: found.is_end_known,
             snapshots: Vec::new(),
             has_state: false,
             changes: Vec::new(),
+            skipped: BTreeSet::new(),
         };
         for reader in &found.parts {
             report.add_part(group, reader)?;
@@ -190,7 +199,7 @@ impl GroupDataReport {
             part.is_snapshot_damaged = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
         }
         for snapshot in intact {
-            let is_marker = open_checkpoint_marker(&snapshot.data).map_err(StorageError::Io)?.is_some();
+            let is_marker = is_checkpoint_marker(&snapshot.data).map_err(StorageError::Io)?;
             if is_marker && !is_complete && snapshot.last.index.0 == current {
                 report
                     .damage
@@ -216,7 +225,7 @@ impl GroupDataReport {
             };
             let changes = entries.iter().filter(|entry| {
                 entry.kind() == EntryKind::ConfChange
-                    || (group == GroupId::MAIN && metadata_command(entry).is_some())
+                    || (group == GroupId::METADATA && metadata_command(entry).is_some())
             });
             self.changes.extend(changes.cloned());
             next = entries.last_id().map_or(last, |last| last.index).next();
@@ -287,13 +296,8 @@ impl GroupDataReport {
 
 impl UsableSnapshot {
     fn of(group: GroupId, snapshot: &Snapshot) -> io::Result<Self> {
-        let metadata = (group == GroupId::MAIN).then(|| {
-            let mut contents = match open_checkpoint_marker(&snapshot.data)? {
-                Some(checkpoint_marker) => checkpoint_marker,
-                None => snapshot.data.open()?,
-            };
-            io::Result::Ok(read_metadata(&mut *contents).ok())
-        });
+        let metadata = (group == GroupId::METADATA)
+            .then(|| snapshot.data.open().map(|mut it| read_metadata(&mut *it).ok()));
         let EntryId { index, term } = snapshot.last;
         let membership = Some(snapshot.membership.clone());
         let metadata = metadata.transpose()?.flatten();

@@ -61,7 +61,8 @@ impl MergedLog {
         sources.sort_by_key(|source| source.from != chosen);
         let beginnings = sources.iter().filter_map(|source| {
             let snapshot = source.snapshot.filter(|snapshot| snapshot.index <= source.proved)?;
-            let has_metadata = group != GroupId::MAIN || snapshot.is_initial || snapshot.metadata.is_some();
+            let has_metadata =
+                group != GroupId::METADATA || snapshot.is_initial || snapshot.metadata.is_some();
             let entries = entries_after(snapshot.index, &sources);
             let last = entries.last().map_or(snapshot.last(), |range| range.last);
             has_metadata.then_some((source, snapshot, entries, last))
@@ -98,7 +99,7 @@ impl MergedLog {
         Some(membership).filter(|membership| membership.voters.nodes().next().is_some())
     }
 
-    /// Returns the metadata in the main group after the entry at `index`. After a hole, some changes may be missing.
+    /// Returns the metadata after the entry at `index`. After a hole, some changes may be missing.
     pub(super) fn metadata(&self, initial: Option<&InitialMembers>, index: u64) -> ClusterMetadata {
         let first = self.snapshot.metadata.clone().or_else(|| initial.map(ClusterMetadata::new));
         let mut metadata = first.unwrap_or_default();

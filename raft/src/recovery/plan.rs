@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, LogIndex, Membership, NodeId},
-    group::GroupId,
+    group::{GroupId, METADATA_NAME},
     metadata::ClusterMetadata,
 };
 
@@ -25,7 +25,7 @@ use crate::{
 pub struct Plan {
     pub(super) reports: Vec<DataDirReport>,
     pub(super) server: ServerIdentity,
-    /// The servers and groups after the last entry of the main group that is kept.
+    /// The servers and groups after the last entry of the metadata that is kept.
     pub(super) metadata: ClusterMetadata,
     /// A node id that is greater than all that the survivors know.
     pub(super) free_node: u64,
@@ -55,6 +55,8 @@ pub struct Choice {
     /// Those of `missing` that have survived, but whose logs cannot be read to the end.
     pub unreadable: Vec<NodeId>,
     pub(super) log: MergedLog,
+    /// The indexes of the commands that an operator has skipped.
+    pub(super) skipped: BTreeSet<u64>,
     /// Whether the survivors that can start are a majority of the voters.
     has_majority: bool,
 }
@@ -76,16 +78,17 @@ impl Plan {
     /// server may have the only intact copy of an entry.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the main group, without
+    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the metadata, without
     /// which no cluster can run.
     pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
         let server = check(&reports)?.clone();
         check_histories(&reports)?;
-        let main = Survivors::of(GroupId::MAIN, &reports, &ClusterMetadata::default());
-        let log = main.merge().map_err(RecoveryError::MainGroupLost)?;
+        let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
+        let log = own.merge().map_err(RecoveryError::MetadataLost)?;
         let [metadata, latest] =
             [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
-        let (mut choices, mut lost) = (vec![main.choice(String::new(), log, &metadata)], Vec::new());
+        let (mut choices, mut lost) =
+            (vec![own.choice(METADATA_NAME.to_owned(), log, &metadata)], Vec::new());
         for (group, placement) in metadata.groups.groups() {
             let (survivors, name) = (Survivors::of(group, &reports, &metadata), placement.name.clone());
             match survivors.merge() {
@@ -96,7 +99,7 @@ impl Plan {
         let held = reports.iter().flat_map(|report| report.groups.keys().copied());
         let mut later: BTreeSet<_> = held.chain(latest.groups.groups().map(|(group, _)| group)).collect();
         later.retain(|group| {
-            *group != GroupId::MAIN
+            *group != GroupId::METADATA
                 && metadata.groups.group(*group).is_none()
                 && !latest.groups.was_removed(*group)
         });
@@ -107,21 +110,21 @@ impl Plan {
                     .groups
                     .group(group)
                     .map_or_else(|| group.to_string(), |placement| placement.name.clone()),
-                reason: "the entry of the main group that has created it is lost".to_owned(),
+                reason: "the entry of the metadata that has created it is lost".to_owned(),
             }
         }));
         let free_node = latest.members.free_node();
         Ok(Self { reports, server, metadata, free_node, choices, lost, is_loss_accepted: false })
     }
 
-    /// Returns how each group continues. The first one is the main group.
+    /// Returns how each group continues. The first one has the metadata.
     #[must_use]
     pub fn choices(&self) -> &[Choice] {
         &self.choices
     }
 
-    /// Returns the groups that cannot be recovered. They are missing in the new cluster. If a program starts a group
-    /// with the same name, that group is empty.
+    /// Returns the groups that cannot be recovered. If a program starts a group with the same name, that group is empty, and so is a
+    /// main group that is lost.
     #[must_use]
     pub fn lost(&self) -> &[LostGroup] {
         &self.lost
@@ -195,9 +198,8 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
             return Err(RecoveryError::OtherCluster { one, other });
         }
     }
-    let nothing = || {
-        RecoveryError::MainGroupLost("the identity of the server is missing in all directories".to_owned())
-    };
+    let nothing =
+        || RecoveryError::MetadataLost("the identity of the server is missing in all directories".to_owned());
     first.map(|(_, server)| server).ok_or_else(nothing)
 }
 
@@ -291,7 +293,11 @@ impl<'a> Survivors<'a> {
         let unreadable = unknown.iter().copied().filter(is_unreadable).collect();
         let has_majority = membership.is_some_and(|it| it.voters.is_quorum(|node| self.can_start(node)));
         let missing = unknown.into_iter().collect();
-        Choice { group, name, last, committed, end, missing, unreadable, log, has_majority }
+        // The entry of the metadata that has decided a skip may be lost.
+        let decided = metadata.groups.group(group).into_iter().flat_map(|placement| &placement.skipped);
+        let skipped =
+            self.replicas.iter().flat_map(|(_, held)| &held.skipped).chain(decided).copied().collect();
+        Choice { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
     }
 
     /// Returns whether this replica has survived with all its promises, and without damage that is beyond repair.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     consensus::{EntryId, LogIndex, NodeId},
-    group::GroupId,
+    group::{GroupId, describe_group},
     metadata::ClusterMetadata,
     storage::describe_entries,
 };
@@ -42,8 +42,10 @@ impl fmt::Display for DataDirReport {
             None => f.write_str("an unknown server")?,
         }
         let initial = self.server.as_ref().map(|server| &server.initial_members);
-        let main =
-            self.groups.get(&GroupId::MAIN).and_then(|held| MergedLog::of(GroupId::MAIN, &[(0, held)]));
+        let main = self
+            .groups
+            .get(&GroupId::METADATA)
+            .and_then(|held| MergedLog::of(GroupId::METADATA, &[(0, held)]));
         let metadata = main.map(|main| main.metadata(initial, main.last.index.0)).unwrap_or_default();
         let headings = ["group", "last entry", "committed", "voters", "state"].map(str::to_owned);
         let rows = self.groups().map(|(group, held)| self.row(group, held, &metadata));
@@ -67,8 +69,7 @@ impl DataDirReport {
             (true, true) => "has lost entries".to_owned(),
             (true, false) => "whole".to_owned(),
         };
-        let name = metadata.groups.group(group).map_or_else(|| group.to_string(), |group| group.name.clone());
-        let name = if group == GroupId::MAIN { MAIN.to_owned() } else { name };
+        let name = if group == GroupId::MAIN { MAIN.to_owned() } else { metadata.name_of(group) };
         // A damaged entry may have changed the voters.
         let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
         let voters =
@@ -133,12 +134,8 @@ impl Plan {
     /// Returns one sentence for each loss that needs the operator's consent.
     pub(super) fn losses(&self) -> Vec<String> {
         let mut losses = Vec::new();
-        for Choice { group, name, last, committed, end, unreadable, .. } in &self.choices {
-            let group = if *group == GroupId::MAIN {
-                "the main group".to_owned()
-            } else {
-                format!("the group {name}")
-            };
+        for Choice { name, last, committed, end, unreadable, .. } in &self.choices {
+            let group = describe_group(name);
             if let Some(lost) = entries_after(last.index, *end) {
                 let certainty = match entries_after(last.index, *committed) {
                     Some(_) if committed == end => "all of that was committed".to_owned(),
@@ -158,8 +155,9 @@ impl Plan {
                 ));
             }
         }
-        losses
-            .extend(self.lost.iter().map(|lost| format!("the group {} is lost: {}", lost.name, lost.reason)));
+        losses.extend(
+            self.lost.iter().map(|lost| format!("{} is lost: {}", describe_group(&lost.name), lost.reason)),
+        );
         losses
     }
 }

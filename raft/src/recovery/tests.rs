@@ -142,7 +142,7 @@ fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
     assert_eq!(kept([chosen().compacted(5).without_snapshot(), other().compacted(2)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(7).without_snapshot(), other()]), "6@3 of 9 from 2");
     let alone = Plan::of(vec![report(1, [chosen().compacted(5).without_snapshot()])]);
-    assert!(matches!(alone, Err(RecoveryError::MainGroupLost(_))), "{alone:?}");
+    assert!(matches!(alone, Err(RecoveryError::MetadataLost(_))), "{alone:?}");
 }
 
 #[test]

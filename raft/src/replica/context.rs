@@ -12,6 +12,7 @@ use crate::{
     health::Conditions,
     metadata::InitialMembers,
     runtime::{Host, Options},
+    sessions::SystemState,
     storage::DiskLog,
     transport::{TcpTransport, Transport, tcp::TcpSender},
     typed::States,
@@ -78,8 +79,8 @@ pub(super) struct ReplicaSpec {
     pub(super) node: NodeId,
     /// The members with which the group began.
     pub(super) initial_members: Membership,
-    /// The epoch with which the group's fencing tokens began.
-    pub(super) epoch: u64,
+    /// The epoch and the version with which it began.
+    pub(super) system: SystemState,
     /// Whether the replica campaigns at once if the group is new.
     pub(super) campaigns_first: bool,
 }
@@ -97,17 +98,35 @@ impl ServerContext {
 
     /// Returns the replica of the group that must run on this server, if there is one.
     pub(super) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
-        if group == GroupId::MAIN {
-            let (initial_members, epoch) = (self.initial_members.membership(), self.initial_members.epoch());
-            return Some(ReplicaSpec { node: self.server, initial_members, epoch, campaigns_first: false });
-        }
         let metadata = self.metadata.read();
+        // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
+        if group <= GroupId::MAIN {
+            let has_left =
+                self.metadata.is_current() && metadata.groups.last_replica_on(group, self.server).is_some();
+            let (initial_members, system) =
+                (self.initial_members.membership(), SystemState::new(self.initial_members.epoch(), 1));
+            return (!has_left).then_some(ReplicaSpec {
+                node: self.server,
+                initial_members,
+                system,
+                campaigns_first: false,
+            });
+        }
         let placement = metadata.groups.group(group)?;
         let (node, initial_members) = (placement.replica_on(self.server)?, placement.initial_members());
         // This distributes the first leaders of many groups among the servers.
         let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
         let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);
-        Some(ReplicaSpec { node, initial_members, epoch: placement.epoch, campaigns_first })
+        let system = SystemState::new(placement.epoch, placement.version);
+        Some(ReplicaSpec { node, initial_members, system, campaigns_first })
+    }
+
+    /// Stores what the metadata say about the skipped commands of a group, if they list a replica on this server.
+    pub(crate) fn learn_skips(&self, group: GroupId) {
+        let placement = self.metadata.read().groups.group(group).filter(|it| it.skip_round > 0).cloned();
+        if let Some(placement) = placement.filter(|it| it.replica_on(self.server).is_some()) {
+            self.failures.skips.learn(group, placement.skip_round, &placement.skipped);
+        }
     }
 
     /// Returns the members with which a group began, if it must have a replica on this server.

@@ -3,14 +3,13 @@
 //! The thread of a state machine only takes a view of the state, as it does for a snapshot. Another thread hashes it.
 
 use std::{
-    any::{Any, type_name},
     collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
-use super::{Replica, machine::ReplicaQuery, reads::Readable};
+use super::{Replica, machine::ReplicaQuery, state_type::StateType};
 use crate::{
     consensus::LogIndex,
     env::{self, Instant, sync::Mutex},
@@ -18,7 +17,7 @@ use crate::{
     protocol::{DigestResponse, ReplicaDigest},
     runtime::Consistency,
     storage::checksum,
-    typed::{self, DatabaseError, Digest},
+    typed::UserState,
     util::blocking_pool::BlockingPool,
 };
 
@@ -39,14 +38,6 @@ const PAUSE_FACTOR: u32 = 200;
 const REPEAT_INTERVALS: u32 = 5;
 
 const NO_DIGEST: &str = "its state supplies no digest";
-
-/// How the views of one type of state are hashed.
-pub(super) struct DigestType {
-    name: &'static str,
-    /// The latest version of the state that the program supports.
-    version: u32,
-    digest: fn(&dyn Any) -> Result<Option<Digest>, DatabaseError>,
-}
 
 /// The digests of all replicas on a server.
 pub(crate) struct Digests {
@@ -76,21 +67,17 @@ enum Progress {
     Done(Result<ReplicaDigest, String>),
 }
 
-impl DigestType {
-    pub(super) fn of<S: typed::State>() -> Self {
-        let digest = |view: &dyn Any| view.downcast_ref().map_or(Ok(None), S::digest);
-        Self { name: type_name::<S>(), version: S::VERSION, digest }
-    }
-}
-
 impl Replica {
     /// Begins the digest of the current state for the comparison `id`. This needs no leader, and does not wake the group.
     pub(crate) fn begin_digest(&self, digests: &Arc<Digests>, id: u64) {
-        let (digests, group, node) = (Arc::clone(digests), self.group, self.node.clone());
+        let (digests, group, node, state_type) =
+            (Arc::clone(digests), self.group, self.node.clone(), self.state_type);
         // The index that a node has reached never goes back. It is that of its state once that has caught up with it.
         let consistency = Consistency::AtLeast(node.last_applied());
-        let begin = move |state: &dyn Readable, _: &_| digests.begin((group, id), node.last_applied(), state);
-        drop(self.node.query_at(ReplicaQuery(Box::new(begin)), consistency));
+        let begin = move |state: &dyn UserState, _: &_| {
+            digests.begin((group, id), node.last_applied(), state, state_type)
+        };
+        drop(self.node.query_state(ReplicaQuery(Box::new(begin)), consistency));
     }
 }
 
@@ -113,7 +100,7 @@ impl Digests {
 
     /// Records that the state of a replica has changed, or was just loaded.
     pub(super) fn on_changed(&self, group: GroupId) {
-        if let Some(interval) = self.interval {
+        if let Some(interval) = self.interval.filter(|_| group != GroupId::METADATA) {
             self.state.lock().due.entry(group).or_insert_with(|| self.after(interval));
         }
     }
@@ -207,14 +194,15 @@ impl Digests {
         self: &Arc<Self>,
         (group, id): (GroupId, u64),
         index: LogIndex,
-        state: &dyn Readable,
+        state: &dyn UserState,
+        state_type: StateType,
     ) {
         if !self.is_expected(group, id) {
             return;
         }
         let begin = Instant::now();
         let (view, viewing, digests) = (state.view(), begin.elapsed(), Arc::clone(self));
-        let state_type = state.digest_type();
+
         {
             let mut state = self.state.lock();
             state.due.remove(&group);

@@ -1,37 +1,41 @@
-//! The state machine of a group: the user's state, and the library's own data beside it.
+//! The state machine of every group: the sessions, the epoch and the version, around a [`UserState`].
+//!
+//! # States on disk
+//! Each commit of a database stores a [`Record`] with the library's data, so that a crash cannot separate them from the user's.
+//! The table of sessions may have many megabytes, so most records have only the commands since the previous commit, without their
+//! payloads, and their replies. After a restart, these are applied to the last complete table, by the same code as the first time.
 
 use std::{
     any::Any,
-    io::{self, Read},
-    panic::{AssertUnwindSafe, catch_unwind},
+    io::{self, BufRead as _, BufReader, Read},
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{
-    digests::{DigestType, Digests},
-    failure::Calls,
-    metadata_cache::MetadataCache,
-    reads::Readable,
+    digests::Digests,
+    failure::{ApplyGuard, Method},
+    state_type::StateType,
     versions::Versions,
     watchers::Watchers,
 };
 use crate::{
-    consensus::{LogIndex, SnapshotWriter},
-    error::ProgramTooOld,
+    consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotWriter, Term},
     group::GroupId,
-    metadata::{Method, Suspended, SystemCommand, SystemReply, SystemSnapshot, SystemState},
-    protocol::{Reply, VersionSupport},
-    state_machine::{
-        ApplyError, Commit, RestoreError, StateError, StateMachine, UnknownCommand, response_of,
+    runtime::{Check, Failure, LogClock, Machine, MachineStatus, StopReason},
+    sessions::{
+        FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SnapshotHeader,
+        StoredSessions, SystemCommand, SystemState, stamp,
     },
-    typed::{self, DatabaseError, MachineOf, State, Stored},
+    state_machine::{Commit, RestoreError, StateError, UnknownCommand},
+    typed::{DatabaseError, UserState},
+    util::codec,
 };
-
-/// Stands for the state machine of any group. All of them have the same types of responses and queries.
-pub(crate) type ErasedMachine = ReplicaMachine<()>;
 
 /// When the leader lets time pass for a state whose `next_deadline` has panicked.
 const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
@@ -39,331 +43,363 @@ const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 /// Reads the user's state, and can register for its next change.
 pub(crate) struct ReplicaQuery(pub(super) Box<QueryFn>);
 
-type QueryFn = dyn FnOnce(&dyn Readable, &Watchers) + Send;
+type QueryFn = dyn FnOnce(&dyn UserState, &Watchers) + Send;
 
-/// The user's state and the library's own data.
-pub(crate) struct ReplicaMachine<S: State> {
-    user: S::Machine,
-    pub(super) system: System,
+pub(crate) struct ReplicaMachine {
+    pub(super) sessions: SessionTable,
+    state: GroupState,
+    /// The last entry that was applied completely.
+    applied: EntryId,
+    /// `None` for a state in memory.
+    journal: Option<Box<Journal>>,
     watchers: Watchers,
-    /// Whether this batch has changed the user's state since its last digest.
-    is_changed: bool,
-    /// The comparison and the index of a digest that waits for the next commit. Boxed, because it is rare.
-    uncommitted_digest: Option<Box<(u64, LogIndex)>>,
 }
 
-/// The part of the state machine that does not depend on the user's type.
-pub(super) struct System {
+/// What the commands inside of sessions change.
+pub(super) struct GroupState {
     pub(super) group: GroupId,
-    pub(super) state: SystemState,
-    /// `None` except in the main group, whose state machine changes the metadata in place.
-    pub(super) metadata: Option<Arc<MetadataCache>>,
+    pub(super) user: Box<dyn UserState>,
+    pub(super) state_type: StateType,
+    pub(super) system: SystemState,
+    pub(super) guard: ApplyGuard,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
-    pub(super) calls: Calls,
+    /// Whether this batch has changed the user's state since its last digest.
+    pub(super) is_changed: bool,
+    /// The comparison that the current entry asks a digest for.
+    pub(super) comparison: Option<u64>,
 }
 
-impl System {
-    /// Returns the library's part of a snapshot.
-    fn encode(&self) -> Vec<u8> {
-        let cluster = self.metadata.as_ref().map(|metadata| metadata.read());
-        SystemSnapshot::encode(&self.state, cluster.as_deref())
-    }
-
-    /// Returns a function that writes the library's part of a snapshot, and then calls `write_user`.
-    fn writer(&self, write_user: SnapshotWriter) -> SnapshotWriter {
-        let bytes = self.encode();
-        Box::new(move |output| {
-            output.write_all(&bytes)?;
-            write_user(output)
-        })
-    }
-
-    /// Reads the library's part of a snapshot. Checks the version before the user's state is read, because an older
-    /// program may not know its type.
-    fn read(&self, snapshot: &mut dyn Read) -> Result<SystemSnapshot, RestoreError> {
-        self.check(SystemSnapshot::read(snapshot)?)
-    }
-
-    pub(super) fn check(&self, system: SystemSnapshot) -> Result<SystemSnapshot, RestoreError> {
-        if system.cluster.is_some() != self.metadata.is_some() {
-            return Err(RestoreError::new("the snapshot belongs to another group"));
-        }
-        self.versions.require(self.group, system.state.version).map_err(RestoreError::new)?;
-        Ok(system)
-    }
-
-    pub(super) fn restore(&mut self, snapshot: SystemSnapshot) {
-        self.state = snapshot.state;
-        self.versions.activate(self.group, self.state.version);
-        if let (Some(metadata), Some(cluster)) = (&self.metadata, snapshot.cluster) {
-            metadata.restore(cluster);
-        }
-    }
+/// What a state on disk has not committed or synced yet.
+#[derive(Default)]
+struct Journal {
+    /// The commands since the last commit. `None` if no commit has the table to which they were applied.
+    commands: Option<Vec<JournalEntry>>,
+    is_uncommitted: bool,
+    is_unsynced: bool,
 }
 
-impl<S: State> ReplicaMachine<S> {
-    pub(super) fn new(user: S::Machine, system: System) -> Self {
-        system.digests.on_changed(system.group);
-        Self { user, system, watchers: Watchers::new(), is_changed: false, uncommitted_digest: None }
+/// The index of a command, its bytes without the payload, and its reply.
+type JournalEntry = (LogIndex, Bytes, Option<Reply>);
+
+/// The library's data in a commit.
+#[derive(Serialize, Deserialize)]
+struct Record {
+    applied: (Term, LogIndex),
+    system: SystemState,
+    /// The complete table, or else the commands since the previous record.
+    sessions: Option<StoredSessions>,
+    commands: Vec<JournalEntry>,
+}
+
+impl ReplicaMachine {
+    pub(super) fn new(mut state: GroupState) -> Self {
+        state.digests.on_changed(state.group);
+        let journal = state.user.database().map(|_| Box::default());
+        Self {
+            sessions: SessionTable::new(),
+            state,
+            applied: EntryId::ZERO,
+            journal,
+            watchers: Watchers::new(),
+        }
     }
 
-    /// Makes the state machine what it was before its node loaded it: the state is `initial`, and the epoch `epoch`.
-    pub(super) fn reset(&mut self, initial: S, epoch: u64) -> Result<(), StateError> {
-        self.system.restore(SystemSnapshot { state: SystemState::new(epoch), cluster: None });
-        self.uncommitted_digest = None;
-        self.user.reset(initial)
+    fn apply_entry(&mut self, entry: &Entry) -> Result<Option<SessionResponse>, DatabaseError> {
+        let (index, bytes) = (entry.id.index, entry.data());
+        self.journal.iter_mut().for_each(|journal| journal.is_uncommitted = true);
+        let (command, timestamp) = match SessionCommand::decode_with_timestamp(bytes) {
+            _ if entry.kind() != EntryKind::Normal => return self.begin_group().map(|()| None),
+            Ok(decoded) => decoded,
+            // Servers with a newer release apply the command. If this one ignored it, its state would differ from theirs.
+            Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
+            Err(FormatError::Damaged) => {
+                return Ok(Some(SessionResponse::Refused(SessionRefusal::NotUnderstood)));
+            }
+        };
+        self.state.catch_up()?;
+        let passed = Duration::from_millis(self.sessions.advance_time(timestamp));
+        if !passed.is_zero() {
+            self.state.guard.call(Method::AdvanceTime, || self.state.user.advance_time(passed))?;
+        }
+        let commits_each = self.state.user.database().is_some_and(|database| database.commits_each());
+        if commits_each && command.payload().is_some() && self.state.guard.has_called() {
+            // The database may roll the command back, but not the time. If the process ends after this commit, the entry is applied
+            // again, and finds that no more time has passed.
+            self.record((index, stamp(SessionCommand::PassTime.encode(), timestamp), None));
+            self.commit()?;
+        }
+
+        let mut response =
+            self.sessions.apply(index, &command, |payload| self.state.apply(index, payload))?;
+        if self.journal.is_some() {
+            let head = bytes.slice(..bytes.len() - command.payload().map_or(0, Bytes::len));
+            let reply =
+                if let SessionResponse::Applied(reply) = &response { Some(reply.clone()) } else { None };
+            self.record((index, head, reply));
+        }
+        self.applied = entry.id;
+        // A view of a state on disk shows only what is committed.
+        if (commits_each || self.state.comparison.is_some())
+            && let Some(instead) = self.commit()?
+        {
+            // The command has had no effect, but its index and its new reply must still be stored.
+            self.sessions.replace_response(&command, instead.clone());
+            let commands = self.journal.iter_mut().flat_map(|journal| journal.commands.iter_mut().flatten());
+            commands.last().into_iter().for_each(|(.., reply)| *reply = Some(instead.clone()));
+            self.commit()?;
+            response = SessionResponse::Applied(instead);
+        }
+        if let Some(id) = self.state.comparison.take() {
+            let GroupState { group, user, state_type, digests, .. } = &self.state;
+            digests.begin((*group, id), index, &**user, *state_type);
+        }
+        Ok(Some(response))
     }
 
-    /// Has all waiting reads check the state again.
-    pub(super) fn wake_watchers(&mut self) {
-        self.watchers.notify();
+    /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees version 1.
+    fn begin_group(&mut self) -> Result<(), DatabaseError> {
+        if self.state.system.migrated < self.state.system.version {
+            self.state.catch_up()?;
+            self.commit()?;
+        }
+        Ok(())
     }
 
-    /// Calls a method that changes the user's state. Returns `None` if the call is skipped. If it fails, the replica halts.
-    fn call<T, E: From<StateError>>(
-        &mut self,
-        method: Method,
-        call: impl FnOnce(&mut S::Machine) -> Result<T, E>,
-    ) -> Result<Option<T>, E> {
-        if !self.system.calls.begin(method, &mut self.system.state)? {
+    fn record(&mut self, command: JournalEntry) {
+        if let Some(commands) = self.journal.as_mut().and_then(|journal| journal.commands.as_mut()) {
+            commands.push(command);
+        }
+    }
+
+    /// Commits a state on disk. If the database rejects the last command instead, returns the reply to that.
+    fn commit(&mut self) -> Result<Option<Reply>, DatabaseError> {
+        let (Some(journal), Some(database)) = (&mut self.journal, self.state.user.database()) else {
             return Ok(None);
-        }
-        let result = call(&mut self.user)?;
-        self.system.calls.end();
-        Ok(Some(result))
-    }
-
-    fn begin_version(&mut self, version: u32) -> Result<(), ApplyError> {
-        let (group, active) = (self.system.group, self.system.state.version);
-        self.system.versions.require(group, version).map_err(UnknownCommand::new)?;
-        let migrate =
-            |user: &mut S::Machine| (active..version).try_for_each(|old| user.begin_version(old + 1));
-        if active < version && self.call(Method::BeginVersion, migrate)?.is_some() {
-            self.system.state.version = version;
-            self.system.versions.activate(group, version);
-        }
-        Ok(())
-    }
-
-    /// Begins the digest for the comparison `id` at its command, if this server expects it.
-    fn begin_digest(&mut self, id: u64, index: LogIndex) {
-        if !self.system.digests.is_expected(self.system.group, id) {
-            return;
-        }
-        self.is_changed = false;
-        if self.user.is_durable() {
-            // A view of a state on disk shows only what is committed.
-            self.uncommitted_digest = Some(Box::new((id, index)));
-        } else {
-            self.system.digests.begin((self.system.group, id), index, self);
-        }
-    }
-
-    /// Tells the user's state of the epoch, unless it knows it. Called before anything else changes that state.
-    fn tell_epoch(&mut self) -> Result<(), StateError> {
-        if !std::mem::replace(&mut self.system.state.is_epoch_told, true) {
-            let epoch = self.system.state.epoch;
-            self.call(Method::BeginEpoch, |user| {
-                user.begin_epoch(epoch);
-                Ok::<(), StateError>(())
-            })?;
-            // This method leaves nothing to commit.
-            self.system.calls.end_commit();
-        }
-        Ok(())
-    }
-
-    /// Tells a state on disk of the epoch after it was opened, because it does not store it.
-    fn remind_of_epoch(&mut self) {
-        if self.user.is_durable() {
-            self.user.begin_epoch(self.system.state.epoch);
-        }
-    }
-
-    fn apply_system(&mut self, index: LogIndex, command: SystemCommand) -> Result<SystemReply, ApplyError> {
-        let system = &mut self.system;
-        Ok(match command {
-            SystemCommand::BeginEpoch(at_least) => {
-                let epoch = system.state.begin_epoch(at_least);
-                self.tell_epoch()?;
-                SystemReply::Epoch(epoch)
+        };
+        let commands = journal.commands.clone().filter(|_| !database.replaces_records());
+        let record = Record {
+            applied: (self.applied.term, self.applied.index),
+            system: self.state.system,
+            sessions: commands.is_none().then(|| self.sessions.contents()),
+            commands: commands.unwrap_or_default(),
+        };
+        Ok(match self.state.guard.commit(|| database.commit(&codec::encode(&record)))? {
+            Commit::Done => {
+                **journal = Journal { commands: Some(Vec::new()), is_uncommitted: false, is_unsynced: true };
+                None
             }
-            SystemCommand::BeginVersion(version) => {
-                self.begin_version(version)?;
-                self.is_changed = true;
-                SystemReply::Done
-            }
-            SystemCommand::Digest(id) => {
-                self.begin_digest(id, index);
-                SystemReply::Done
-            }
-            SystemCommand::Skip(_) => SystemReply::Done,
-            SystemCommand::Resume => {
-                system.state.suspended = Suspended::default();
-                SystemReply::Done
-            }
-            SystemCommand::Members(_) | SystemCommand::Groups(_) | SystemCommand::Supersede(_) => {
-                system.metadata.as_ref().map_or(SystemReply::Done, |metadata| metadata.apply(command))
-            }
+            Commit::Rejected(reply) => Some(reply),
         })
     }
-}
 
-/// Encodes the reply of the user's state. The command cannot be undone, so a failure is only reported to its caller.
-fn encode_reply<S: State>(Stored(reply): Stored<S::Reply>) -> Reply {
-    match catch_unwind(AssertUnwindSafe(|| typed::encode_to_vec::<S::Reply>(reply))) {
-        // Sessions store it, so give the spare capacity back.
-        Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
-        Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
-        Err(_) => Reply::NotEncoded("its serde implementation has panicked".to_owned()),
+    /// Commits the entries that have no commit of their own.
+    fn commit_rest(&mut self) -> Result<(), StateError> {
+        if self.failure().is_none() && self.journal.as_ref().is_some_and(|journal| journal.is_uncommitted) {
+            self.commit().map_err(StateError::new)?;
+        }
+        Ok(())
+    }
+
+    /// Continues with the data in the records of earlier commits.
+    fn replay(&mut self) -> Result<(), DatabaseError> {
+        let Some(database) = self.state.user.database() else { return Ok(()) };
+        let records = database.recover()?;
+        for record in &records {
+            let Record { applied: (term, index), system, sessions, commands } = codec::decode(record)?;
+            (self.applied, self.state.system) = (EntryId { term, index }, system);
+            sessions.into_iter().for_each(|sessions| self.sessions.restore(sessions));
+            for (index, head, reply) in commands {
+                let (command, timestamp) = SessionCommand::decode_with_timestamp(&head)?;
+                self.sessions.advance_time(timestamp);
+                let _response =
+                    self.sessions.apply(index, &command, |_| reply.ok_or("its metadata lack a reply"))?;
+            }
+        }
+        // The previous process may have ended between a commit and its sync.
+        let is_unsynced = !records.is_empty();
+        self.journal = Some(Box::new(Journal {
+            commands: is_unsynced.then(Vec::new),
+            is_uncommitted: false,
+            is_unsynced,
+        }));
+        self.state.versions.require(self.state.group, self.state.system.version)?;
+        self.state.on_loaded();
+        Ok(())
     }
 }
 
-impl<S: State> Readable for ReplicaMachine<S> {
-    fn borrow_view(&self) -> Option<&dyn Any> {
-        Some(self.user.borrow_view()?)
+impl GroupState {
+    /// Applies the command inside of a session's command.
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Result<Reply, DatabaseError> {
+        match SystemCommand::decode(command)? {
+            None if self.guard.is_skipped(index)? => return Ok(Reply::Skipped),
+            None => {
+                self.is_changed = true;
+                return self.guard.call(Method::Apply, || self.user.apply(command));
+            }
+            Some(SystemCommand::Skipped) => return Ok(Reply::Skipped),
+            Some(SystemCommand::BeginEpoch(at_least)) => {
+                self.system.epoch = self.system.epoch.saturating_add(1).max(at_least);
+                self.system.is_epoch_told = false;
+            }
+            Some(SystemCommand::BeginVersion(version)) => {
+                self.versions.require(self.group, version).map_err(UnknownCommand::new)?;
+                self.system.version = self.system.version.max(version);
+            }
+            Some(SystemCommand::Digest(id)) => {
+                self.comparison = Some(id).filter(|id| self.digests.is_expected(self.group, *id));
+                self.is_changed &= self.comparison.is_none();
+            }
+        }
+        self.catch_up()?;
+        Ok(Reply::Epoch(self.system.epoch))
     }
 
-    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
-        Ok(Box::new(self.user.view()?))
+    /// Tells the user's state of the epoch and of the version, unless it knows them.
+    fn catch_up(&mut self) -> Result<(), DatabaseError> {
+        let Self { user, system, guard, .. } = self;
+        if !mem::replace(&mut system.is_epoch_told, true) {
+            guard.call(Method::BeginEpoch, || {
+                user.begin_epoch(system.epoch);
+                Ok(())
+            })?;
+        }
+        while system.migrated < system.version {
+            guard.call(Method::BeginVersion, || user.begin_version(system.migrated + 1))?;
+            system.migrated += 1;
+            self.is_changed = true;
+            self.versions.activate(self.group, system.version);
+        }
+        Ok(())
     }
 
-    fn digest_type(&self) -> DigestType {
-        DigestType::of::<S>()
+    fn on_loaded(&mut self) {
+        self.versions.activate(self.group, self.system.version);
+        self.digests.on_changed(self.group);
+        // A state on disk does not store the epoch.
+        if self.user.database().is_some() {
+            self.user.begin_epoch(self.system.epoch);
+        }
     }
 }
 
-impl<S: State> StateMachine for ReplicaMachine<S> {
-    type Response = Reply;
+impl Machine for ReplicaMachine {
+    type Response = SessionResponse;
     type Query = ReplicaQuery;
     type Answer = ();
 
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Reply {
-        response_of(self.try_apply(index, command))
+    fn check(&self) -> Check {
+        self.state.state_type.check
     }
 
-    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        match SystemCommand::decode(command)? {
-            Some(SystemCommand::BeginVersion(needed)) => {
-                ProgramTooOld::check(VersionSupport { known: S::VERSION, needed })
-                    .map_err(UnknownCommand::new)
-            }
-            Some(_) => Ok(()),
-            None => S::Machine::check(command),
+    fn apply(&mut self, entry: &Entry) -> Result<Option<SessionResponse>, StopReason> {
+        if self.failure().is_some() {
+            return Ok(None);
         }
-    }
-
-    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Reply, ApplyError> {
-        let system_command = SystemCommand::decode(command)?;
-        self.tell_epoch()?;
-        self.is_changed |= system_command.is_none();
-        match system_command {
-            Some(command) => self.apply_system(index, command).map(Reply::System),
-            None => {
-                let reply = self.call(Method::Apply, |user| user.try_apply(index, command))?;
-                Ok(reply.map_or(Reply::Skipped, encode_reply::<S>))
-            }
+        self.state.guard.begin_entry(entry.id.index);
+        let failed: Result<DatabaseError, Box<dyn Any + Send>> =
+            match catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))) {
+                Ok(Ok(response)) => {
+                    self.applied = entry.id;
+                    self.state.guard.end_entry();
+                    return Ok(response);
+                }
+                Ok(Err(error)) => Ok(error),
+                Err(payload) => Err(payload),
+            };
+        if self.state.guard.halt(&failed, || (self.state.state_type.show)(entry.data())) {
+            return Ok(None);
         }
-    }
-
-    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.tell_epoch()?;
-        self.call(Method::AdvanceTime, |user| user.advance_time(passed)).map(drop)
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        if self.system.state.suspended.advance_time {
-            return None;
-        }
-        // This method cannot damage the state, and its result only says when to look again.
-        catch_unwind(AssertUnwindSafe(|| self.user.next_deadline())).unwrap_or(Some(UNKNOWN_DEADLINE))
-    }
-
-    fn end_batch(&mut self) {
-        self.user.end_batch();
-        if std::mem::take(&mut self.is_changed) {
-            self.system.digests.on_changed(self.system.group);
-        }
-        self.watchers.notify();
+        // The library itself has failed, or the program is too old. No operator can decide what it should have done.
+        Err(match failed.unwrap_or_else(|payload| resume_unwind(payload)).downcast() {
+            Ok(error) => StopReason::UnknownCommand { index: entry.id.index, error: Arc::new(*error) },
+            Err(error) => StateError::new(error).into(),
+        })
     }
 
     fn query(&self, query: ReplicaQuery) {
-        if !self.system.calls.is_halted {
-            (query.0)(self, &self.watchers);
+        if self.failure().is_none() {
+            (query.0)(&*self.state.user, &self.watchers);
         }
     }
 
-    fn epoch(&self) -> u64 {
-        self.system.state.epoch
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+        let header = SnapshotHeader { system: self.state.system, sessions: self.sessions.contents() };
+        let write_state = self.state.user.snapshot(is_backup);
+        Box::new(move |output| -> io::Result<()> {
+            header.write(output)?;
+            write_state(output)
+        })
     }
 
-    fn is_durable(&self) -> bool {
-        self.user.is_durable()
-    }
-
-    fn needs_commit(&self) -> bool {
-        self.user.needs_commit() || self.uncommitted_digest.is_some()
-    }
-
-    fn replaces_metadata(&self) -> bool {
-        self.user.replaces_metadata()
-    }
-
-    fn commit(&mut self, metadata: &[u8]) -> Result<Commit<Reply>, StateError> {
-        let record = self.system.record(self.user.replaces_metadata(), metadata);
-        self.system.calls.begin_commit();
-        let commit = self.user.commit(&record)?;
-        self.system.calls.end_commit();
-        if matches!(commit, Commit::Done) {
-            self.system.on_committed();
-            if let Some((id, index)) = self.uncommitted_digest.take().map(|digest| *digest) {
-                self.system.digests.begin((self.system.group, id), index, self);
-            }
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut snapshot = BufReader::new(snapshot);
+        let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut snapshot)?;
+        // Check this before the state is read, because an older program may not know its type.
+        self.state.versions.require(self.state.group, system.version).map_err(RestoreError::new)?;
+        if !snapshot.fill_buf()?.is_empty() {
+            self.state.user.restore(&mut snapshot)?;
         }
-        Ok(commit.map(encode_reply::<S>))
-    }
-
-    fn sync(&mut self) -> Result<(), StateError> {
-        self.user.sync()
-    }
-
-    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
-        let records = self.system.recover(&self.user.recover()?).map_err(StateError::new)?;
-        self.remind_of_epoch();
-        Ok(records)
-    }
-
-    fn checkpoint_marker(&self) -> SnapshotWriter {
-        self.system.writer(self.user.checkpoint_marker())
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        self.system.writer(self.user.snapshot())
-    }
-
-    fn export(&self) -> SnapshotWriter {
-        self.system.writer(self.user.export())
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let system = self.system.read(snapshot)?;
-        // A restored cluster may begin with a snapshot from before the first command, which does not contain the user's
-        // state. In that case keep the initial state of the program.
-        if let Some(mut state) = unless_empty(snapshot)? {
-            self.user.restore(&mut *state)?;
-        }
-        self.system.restore(system);
-        self.system.digests.on_changed(self.system.group);
-        self.remind_of_epoch();
+        self.sessions.restore(sessions);
+        (self.state.system, self.applied) = (system, last);
+        self.journal.iter_mut().for_each(|journal| (journal.commands, journal.is_uncommitted) = (None, true));
+        self.state.on_loaded();
+        self.state.guard.on_restored(last.index);
         self.watchers.notify();
         Ok(())
     }
-}
 
-/// Returns the rest of `snapshot`, or `None` if nothing follows.
-fn unless_empty(snapshot: &mut dyn Read) -> io::Result<Option<Box<dyn Read + '_>>> {
-    let mut first = Vec::new();
-    snapshot.take(1).read_to_end(&mut first)?;
-    if first.is_empty() { Ok(None) } else { Ok(Some(Box::new(io::Cursor::new(first).chain(snapshot)))) }
+    fn end_batch(&mut self) -> Result<(), StateError> {
+        self.state.guard.end_batch();
+        // Reads of a state on disk see only what is committed, so commit before any client is answered.
+        self.commit_rest()?;
+        if mem::take(&mut self.state.is_changed) {
+            self.state.digests.on_changed(self.state.group);
+        }
+        self.watchers.notify();
+        Ok(())
+    }
+
+    fn is_durable(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    fn recover(&mut self) -> Result<EntryId, StateError> {
+        self.replay().map(|()| self.applied).map_err(StateError::new)
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        self.commit_rest()?;
+        if self.failure().is_none()
+            && let (Some(journal), Some(database)) = (&mut self.journal, self.state.user.database())
+            && mem::take(&mut journal.is_unsynced)
+        {
+            database.sync().map_err(StateError::new)?;
+        }
+        Ok(())
+    }
+
+    fn log_clock(&self) -> Option<LogClock> {
+        // The metadata have neither sessions nor deadlines.
+        (self.state.group != GroupId::METADATA)
+            .then(|| LogClock::new(stamp, || SessionCommand::PassTime.encode()))
+    }
+
+    fn failure(&self) -> Option<&Arc<Failure>> {
+        self.state.guard.failure()
+    }
+
+    fn status(&self) -> MachineStatus {
+        // This method cannot damage the state, and its result only says when to look again.
+        let next_deadline = || {
+            catch_unwind(AssertUnwindSafe(|| self.state.user.next_deadline()))
+                .unwrap_or(Some(UNKNOWN_DEADLINE))
+        };
+        MachineStatus {
+            epoch: self.state.system.epoch,
+            next_deadline: self.failure().is_none().then(next_deadline).flatten(),
+            session_usage: Some(self.sessions.usage()),
+        }
+    }
 }

@@ -9,7 +9,9 @@
 //! 3. The address in the table of members.
 
 use std::{
+    any::Any,
     collections::{BTreeMap, BTreeSet},
+    io::Read,
     mem,
     sync::{
         Arc,
@@ -17,14 +19,16 @@ use std::{
     },
 };
 
-use bytes::Bytes;
-
 use crate::{
-    consensus::NodeId,
+    consensus::{NodeId, SnapshotWriter},
     env::sync::{Mutex, RwLock, RwLockReadGuard},
     group::{GroupId, server_of},
-    metadata::{Admission, ClusterMetadata, MemberTable, SystemCommand, SystemReply},
+    metadata::{Admission, ClusterMetadata, MemberTable, MetadataCommand, MetadataReply},
+    sessions::Reply,
+    state_machine::{RestoreError, UnknownCommand},
     transport::TcpTransport,
+    typed::{DatabaseError, UserState},
+    util::codec,
 };
 
 /// Receives what the metadata say about other nodes. This is the transport, except in tests.
@@ -50,16 +54,13 @@ impl Peers for TcpTransport {
     }
 }
 
-/// The metadata of the cluster. The main group's state machine changes them in place, so that a change is as cheap with
+/// The metadata of the cluster. Their replica changes them in place, so that a change is as cheap with
 /// ten thousand groups as with one.
 pub(crate) struct MetadataCache {
     own: NodeId,
     metadata: RwLock<ClusterMetadata>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
-    /// The encoded commands since the last commit of the main state, if that is on disk. `None` if no commit contains
-    /// the metadata to which they were applied.
-    pub(super) uncommitted: Mutex<Option<Vec<Bytes>>>,
     /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
     /// those of the new cluster, whose servers may all have been replaced.
     is_current: AtomicBool,
@@ -75,6 +76,30 @@ pub(crate) struct MetadataCache {
     peers: Option<Arc<dyn Peers>>,
 }
 
+/// The metadata as the state of their group.
+impl UserState for Arc<MetadataCache> {
+    fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
+        let reply = MetadataCache::apply(self, codec::decode(command).map_err(UnknownCommand::new)?);
+        Ok(Reply::User(codec::encode(&reply)))
+    }
+
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        Err("the metadata have no views".into())
+    }
+
+    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+        let bytes = codec::encode(&*self.read());
+        Box::new(move |output| output.write_all(&bytes))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        MetadataCache::restore(self, codec::decode(&bytes).map_err(RestoreError::new)?);
+        Ok(())
+    }
+}
+
 impl MetadataCache {
     /// Returns the cache of a server that starts, before it has applied anything.
     pub(crate) fn new(admission: &Admission, peers: Option<Arc<dyn Peers>>) -> Self {
@@ -84,7 +109,7 @@ impl MetadataCache {
             own: admission.node(),
             metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
             changed: Mutex::default(),
-            uncommitted: Mutex::default(),
+
             is_current: AtomicBool::new(false),
             stored: admission.addresses.clone(),
             awaited: Mutex::new(awaited.clone()),
@@ -102,9 +127,8 @@ impl MetadataCache {
     }
 
     /// Applies a committed command.
-    pub(super) fn apply(&self, command: SystemCommand) -> SystemReply {
-        self.uncommitted.lock().iter_mut().for_each(|commands| commands.push(command.encode()));
-        let before = (!matches!(command, SystemCommand::Groups(_))).then(|| self.read().members.clone());
+    pub(super) fn apply(&self, command: MetadataCommand) -> MetadataReply {
+        let before = (!matches!(command, MetadataCommand::Groups(_))).then(|| self.read().members.clone());
         let (reply, changed) = self.metadata.write().apply(command);
         self.changed.lock().extend(changed);
         before.iter().for_each(|before| self.update_peers(before));
@@ -113,7 +137,6 @@ impl MetadataCache {
 
     /// Replaces the metadata with those from a snapshot.
     pub(super) fn restore(&self, metadata: ClusterMetadata) {
-        *self.uncommitted.lock() = None;
         let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
         let before = mem::replace(&mut *self.metadata.write(), metadata);
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
@@ -288,7 +311,7 @@ mod tests {
 
     fn move_second(cache: &MetadataCache, address: &str) {
         let moved = NewMember::new(address, 2);
-        cache.apply(SystemCommand::Members(MemberChange::Register(moved)));
+        cache.apply(MetadataCommand::Members(MemberChange::Register(moved)));
     }
 
     /// Regression test: after two servers had moved one after the other, both started with their old tables, and never
@@ -340,7 +363,7 @@ mod tests {
         assert_eq!(cache.latest_addresses(), [(1, String::new()), (2, "a:1".to_owned())].into());
         move_second(&cache, "b:3");
         assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
-        cache.apply(SystemCommand::Members(MemberChange::Forget(2)));
+        cache.apply(MetadataCommand::Members(MemberChange::Forget(2)));
         cache.locate(NodeId(2), "b:4");
         assert_eq!(peers.of_second(), "b:3");
     }

@@ -1,7 +1,6 @@
 //! The replicas on a server. The types of the user end here: the modules above this one see commands and replies only as
 //! bytes, and so are compiled once, and not again for each type of state.
 
-mod commits;
 mod context;
 mod digests;
 pub(crate) mod failure;
@@ -10,6 +9,7 @@ mod metadata_cache;
 mod reads;
 mod slot;
 mod state_type;
+
 mod versions;
 mod watchers;
 
@@ -22,14 +22,13 @@ pub(crate) use self::{
     context::{NodeResources, ServerContext},
     digests::Digests,
     failure::Failures,
-    machine::ErasedMachine,
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions, read_threads},
     slot::{ReplicaSlot, StartReplicaError},
     watchers::NextChange,
 };
 use self::{
-    machine::ReplicaQuery,
+    machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
     versions::Versions,
 };
@@ -37,8 +36,8 @@ use crate::{
     consensus::{NodeId, StateRole},
     group::GroupId,
     protocol::{Read, ReadResult, Replies},
-    runtime::{Consistency, Handle, Outcome, RefusalReason, Ticket},
-    sessions::Sessions,
+    runtime::{Consistency, Handle, Outcome, Outcomes, RefusalReason, Ticket},
+    sessions::SessionResponse,
     task::{sleep, until},
     util::blocking_pool::BlockingPool,
 };
@@ -46,11 +45,17 @@ use crate::{
 /// A running replica of a group.
 pub(crate) struct Replica {
     pub(crate) group: GroupId,
-    pub(crate) node: Handle<Sessions<ErasedMachine>>,
+    pub(crate) node: Handle<ReplicaMachine>,
     state_type: StateType,
     versions: Arc<Versions>,
     read_threads: Arc<BlockingPool>,
     failures: Arc<Failures>,
+}
+
+impl Handle<ReplicaMachine> {
+    fn query_state(&self, query: ReplicaQuery, consistency: Consistency) -> Ticket<()> {
+        self.query_batch(vec![query], consistency, Outcomes::only)
+    }
 }
 
 impl Replica {
@@ -66,7 +71,7 @@ impl Replica {
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
     pub(crate) fn failed_at(&self) -> Option<u64> {
-        self.failures.failed_at(self.group)
+        self.failures.of(self.group).map(|failure| failure.index)
     }
 
     /// Returns the version of the state that is active.
@@ -87,7 +92,12 @@ impl Replica {
         if self.is_version_pending(&commands) {
             return Ticket::refused(RefusalReason::VersionPending);
         }
-        self.node.propose_each(commands)
+        self.node.propose_batch(commands, None, Outcomes::each)
+    }
+
+    /// Proposes a command of the library. A replica that is halted adds it to the log too.
+    pub(crate) fn submit(&self, command: Bytes) -> Ticket<SessionResponse> {
+        self.node.propose_batch(vec![command], None, Outcomes::only)
     }
 
     /// Returns whether a command was introduced in a later version of the state than the active one. The commands are decoded
@@ -103,10 +113,10 @@ impl Replica {
                 .any(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
-    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4). A replica
-    /// that is halted has then applied only the metadata.
+    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or has
+    /// passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
-        self.node.query(ReplicaQuery(Box::new(|_, _| {})))
+        self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
     /// Passes the state to `read`, and returns its result.

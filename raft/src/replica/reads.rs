@@ -13,12 +13,14 @@ use std::{
     time::Duration,
 };
 
-use super::{ErasedMachine, Replica, digests::DigestType, machine::ReplicaQuery};
+use super::{
+    Replica,
+    machine::{ReplicaMachine, ReplicaQuery},
+};
 use crate::{
     protocol::ReadResult,
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
-    sessions::Sessions,
-    typed::DatabaseError,
+    typed::UserState,
     util::blocking_pool::BlockingPool,
 };
 
@@ -34,17 +36,6 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// The time for which a thread waits for a view. A state machine that hangs must not keep the threads from other groups.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A user's state of any type.
-pub(super) trait Readable {
-    /// Returns the state itself, if it is in memory.
-    fn borrow_view(&self) -> Option<&dyn Any>;
-
-    /// Returns a view that does not change when further commands are applied.
-    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
-
-    fn digest_type(&self) -> DigestType;
-}
 
 /// How a read is served.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,7 +94,7 @@ impl Replica {
                 None => job.spawn(state, &threads, node),
             }
         }));
-        match self.node.query_at(query, options.consistency).await {
+        match self.node.query_state(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that has halted meanwhile drops the read.
                 dropped @ Outcome::NotAccepted(_) => refusal().unwrap_or(dropped),
@@ -128,7 +119,7 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
     }
 
     /// Passes the read to another thread. This is called on the thread of the state machine.
-    fn spawn(self, state: &dyn Readable, threads: &Arc<BlockingPool>, node: Handle<Sessions<ErasedMachine>>) {
+    fn spawn(self, state: &dyn UserState, threads: &Arc<BlockingPool>, node: Handle<ReplicaMachine>) {
         let reads = threads.tasks();
         if reads >= BACKGROUND_READS_MAX {
             return self.completion.complete(Outcome::refused(RefusalReason::Busy, None));
@@ -148,13 +139,13 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
     }
 }
 
-fn take_view(state: &dyn Readable) -> View {
+fn take_view(state: &dyn UserState) -> View {
     let view = catch_unwind(AssertUnwindSafe(|| state.view())).map_err(ReadFailure::Panicked)?;
     view.map_err(|error| ReadFailure::Database(format!("the database cannot be read: {error}")))
 }
 
 /// Has the state machine take a view, and waits for it. Returns `None` if the state machine is busy or has stopped.
-fn fetch_view(node: &Handle<Sessions<ErasedMachine>>) -> Option<View> {
+fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     let (completion, view) = Completion::ticket();
     let query = ReplicaQuery(Box::new(|state, _| {
         if !completion.is_abandoned() {
@@ -162,6 +153,6 @@ fn fetch_view(node: &Handle<Sessions<ErasedMachine>>) -> Option<View> {
         }
     }));
     // The state was current enough when the read began to wait, and it never goes back.
-    let _answered = node.query_at(query, Consistency::Local);
+    let _answered = node.query_state(query, Consistency::Local);
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

@@ -8,21 +8,19 @@ use std::{
 use super::{
     Replica,
     context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
-    failure::{Calls, ReplicaSupervisor},
-    machine::{ErasedMachine, ReplicaMachine, System},
+    failure::ApplyGuard,
+    machine::{GroupState, ReplicaMachine},
     state_type::StateType,
 };
 use crate::{
-    consensus::{Membership, StorageWriter as _},
+    consensus::{Membership, Storage as _, StorageWriter as _},
     env::sync::{Mutex, RwLock},
     error::ProgramTooOld,
-    group::GroupId,
-    health::Conditions,
-    metadata::SystemState,
-    runtime::{Handle, RefusalReason, StartError, StopReason},
-    sessions::Sessions,
+    group::{GroupId, METADATA_NAME},
+    runtime::{Node, RefusalReason, StartError, StopReason},
+    state_machine::StateError,
     storage::OpenError,
-    typed::{MachineOf as _, State},
+    typed::{DatabaseError, Place, State, UserState},
 };
 
 /// Why a replica does not start.
@@ -46,23 +44,23 @@ pub(crate) struct ReplicaSlot {
     runner: Mutex<Runner>,
     /// Separate from `runner`, so that clients do not wait for its lock.
     replica: RwLock<Option<Arc<Replica>>>,
+    /// The replica of the main group that was started last. It stays here after it has stopped, for the status of the server.
+    latest: Mutex<Option<Arc<Replica>>>,
     /// Why this group refuses all requests on this server. Empty while it accepts them.
     end: OnceLock<RefusalReason>,
 }
 
-/// Starts and stops the nodes of one group. Its functions hide the type of the state.
+/// Starts and stops the nodes of one group.
 struct Runner {
-    start: Box<StartNode>,
-    stop: Option<Box<StopNode>>,
+    open: Box<OpenState>,
+    config: GroupConfig,
+    node: Option<Node<ReplicaMachine>>,
+    /// Whether the replica is in the middle of a [restart](ReplicaSlot::restart).
+    is_restarting: bool,
 }
 
-type StartNode =
-    dyn FnMut(&ServerContext, &NodeResources, &ReplicaSpec) -> Result<StartedNode, StartReplicaError> + Send;
-
-/// Stops a node. The argument says whether to wait until it has ended.
-type StopNode = dyn FnOnce(bool) -> Result<(), StopReason> + Send;
-
-type StartedNode = (Handle<Sessions<ErasedMachine>>, Box<StopNode>);
+/// Returns the state with which a replica begins.
+type OpenState = dyn Fn(Place) -> Result<Box<dyn UserState>, DatabaseError> + Send;
 
 impl ReplicaSlot {
     /// Returns an empty slot. Each of its replicas begins with the state `initial`.
@@ -73,17 +71,38 @@ impl ReplicaSlot {
         config: GroupConfig,
         initial: S,
     ) -> Self {
-        let conditions = context.conditions.of_group(name);
-        let initial = Arc::new(Mutex::new(initial));
-        let start = move |context: &ServerContext, resources: &NodeResources, spec: &ReplicaSpec| {
-            start_node(context, resources, group, spec, &initial, &config, &conditions)
-        };
+        let state_type = StateType::of::<S>();
+        context
+            .versions
+            .types
+            .lock()
+            .extend((S::VERSION > 1).then(|| (state_type.name.to_owned(), S::VERSION)));
+        Self::of(group, name, state_type, config, Box::new(move |place| initial.clone().open_in(place)))
+    }
+
+    /// Returns the slot for the metadata.
+    pub(crate) fn of_metadata(context: &ServerContext, config: &GroupConfig) -> Self {
+        let (cache, mut config) = (Arc::clone(&context.metadata), config.for_named_group());
+        config.node.overrides.syncs_commit_index = true;
+        let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
+        Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
+    }
+
+    fn of(
+        group: GroupId,
+        name: &str,
+        state_type: StateType,
+        config: GroupConfig,
+        open: Box<OpenState>,
+    ) -> Self {
+        let runner = Mutex::new(Runner { open, config, node: None, is_restarting: false });
         Self {
             group,
             name: name.to_owned(),
-            state_type: StateType::of::<S>(),
-            runner: Mutex::new(Runner { start: Box::new(start), stop: None }),
+            state_type,
+            runner,
             replica: RwLock::default(),
+            latest: Mutex::default(),
             end: OnceLock::new(),
         }
     }
@@ -91,6 +110,11 @@ impl ReplicaSlot {
     /// Returns the replica on this server, if there is one.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
         self.replica.read().clone()
+    }
+
+    /// Returns the replica of the main group that runs, or has run last.
+    pub(crate) fn latest(&self) -> Option<Arc<Replica>> {
+        self.latest.lock().clone()
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
@@ -110,21 +134,22 @@ impl ReplicaSlot {
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
     pub(crate) fn reconcile(&self, context: &ServerContext) -> Result<(), StartReplicaError> {
-        let mut runner = self.runner.lock();
+        let runner = &mut *self.runner.lock();
         // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
-        let spec = context.spec(self.group).filter(|_| self.ended().is_none());
+        let spec = context.spec(self.group).filter(|_| self.ended().is_none() && !runner.is_restarting);
         if spec.as_ref().map(|spec| spec.node) == self.replica().map(|replica| replica.id()) {
             return Ok(());
         }
         // The node has logged the reason if it had stopped by itself.
-        let _reason = self.stop(&mut runner, context, true);
+        let _reason = self.stop(runner, context, true);
         let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
         if resources.log.is_damaged(self.group) {
             // This is called again after the repair.
             return Ok(());
         }
         context.versions.register(self.group, self.known_version());
-        let (node, stop) = match (runner.start)(context, &resources, &spec) {
+        context.learn_skips(self.group);
+        let owner = match self.start_node(runner, context, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
@@ -136,6 +161,7 @@ impl ReplicaSlot {
                 return Err(error);
             }
         };
+        let node = owner.handle();
         let core = node.status().core;
         // A node that is the only voter need not wait for an election timeout.
         if core.membership.voters == Membership::of_voters([spec.node]).voters
@@ -144,16 +170,45 @@ impl ReplicaSlot {
             node.campaign();
         }
         match (&context.transport, self.group) {
-            (Some(transport), GroupId::MAIN) => transport.attach(node.clone()),
+            (Some(transport), GroupId::METADATA) => transport.attach(node.clone()),
             (Some(transport), group) => transport.attach_group(group, spec.node, node.clone()),
             (None, _) => {}
+        }
+        if self.group == GroupId::MAIN {
+            let metadata = Arc::downgrade(&context.metadata);
+            node.set_addresses(move || {
+                metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
+            });
         }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
         let (failures, read_threads) = (Arc::clone(&context.failures), Arc::clone(&context.read_threads));
         *self.replica.write() =
             Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads, failures }));
-        runner.stop = Some(stop);
+        runner.node = Some(owner);
+        *self.latest.lock() = self.replica().filter(|_| self.group == GroupId::MAIN);
         Ok(())
+    }
+
+    /// Stops the replica, calls `meanwhile`, and starts it again. It does not vote until then. Returns `None` if it is not
+    /// running.
+    pub(crate) fn restart<T>(
+        &self,
+        context: &ServerContext,
+        meanwhile: impl FnOnce() -> T,
+    ) -> Result<Option<T>, StartReplicaError> {
+        debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
+        let mut runner = self.runner.lock();
+        if runner.node.is_none() {
+            return Ok(None);
+        }
+        runner.is_restarting = true;
+        // A node that hangs keeps its log open, so the start fails then.
+        let _reason = self.stop(&mut runner, context, true);
+        // The server must be able to stop meanwhile.
+        drop(runner);
+        let result = meanwhile();
+        self.runner.lock().is_restarting = false;
+        self.reconcile(context).map(|()| Some(result))
     }
 
     /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
@@ -178,57 +233,51 @@ impl ReplicaSlot {
     }
 
     fn stop(&self, runner: &mut Runner, context: &ServerContext, waits: bool) -> Result<(), StopReason> {
-        let Some(stop) = runner.stop.take() else { return Ok(()) };
+        let Some(node) = runner.node.take() else { return Ok(()) };
         // From now on, requests go to other servers.
         *self.replica.write() = None;
         // A leader transfers its leadership while it stops, so it must receive messages until the end.
-        let stopped = stop(waits);
+        let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
         context.transport.iter().for_each(|transport| transport.detach_group(self.group));
         stopped
     }
-}
 
-fn start_node<S: State>(
-    context: &ServerContext,
-    resources: &NodeResources,
-    group: GroupId,
-    spec: &ReplicaSpec,
-    initial: &Arc<Mutex<S>>,
-    config: &GroupConfig,
-    conditions: &Conditions,
-) -> Result<StartedNode, StartReplicaError> {
-    let state = initial.lock().clone();
-    let user = S::Machine::begin(state, context.states.place(group, spec.node)).map_err(StartError::from)?;
-    let is_main = group == GroupId::MAIN;
-    let mut system = System {
-        group,
-        state: SystemState::new(spec.epoch),
-        metadata: is_main.then(|| Arc::clone(&context.metadata)),
-        versions: Arc::clone(&context.versions),
-        digests: Arc::clone(&context.digests),
-        calls: Calls::default(),
-    };
-    let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
-    let supervisor =
-        ReplicaSupervisor::new(&context.failures, &mut system, Arc::clone(initial), storage.reader());
-    let mut machine = Sessions::new(ReplicaMachine::<S>::new(user, system));
-    let GroupConfig { mut raft, node: options } = config.clone();
-    if let Some(limits) = options.overrides.session_limits {
-        machine.set_limits(limits);
+    fn start_node(
+        &self,
+        runner: &Runner,
+        context: &ServerContext,
+        resources: &NodeResources,
+        spec: &ReplicaSpec,
+    ) -> Result<Node<ReplicaMachine>, StartReplicaError> {
+        let Self { group, ref name, state_type, .. } = *self;
+        context.versions.require(group, spec.system.version)?;
+        context.versions.activate(group, spec.system.version);
+        let user = (runner.open)(context.states.place(group, spec.node));
+        let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
+        let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
+        let last = storage.reader().last_index().unwrap_or_default();
+        let mut machine = ReplicaMachine::new(GroupState {
+            group,
+            user,
+            state_type,
+            system: spec.system,
+            guard: ApplyGuard::new(&context.failures, group, name, last),
+            versions: Arc::clone(&context.versions),
+            digests: Arc::clone(&context.digests),
+            is_changed: false,
+            comparison: None,
+        });
+        let GroupConfig { mut raft, node: options } = runner.config.clone();
+        if let Some(limits) = options.overrides.session_limits {
+            machine.sessions.set_limits(limits);
+        }
+        (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
+        // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
+        raft.forward_proposals = true;
+        // The status of the main group is that of the server, so it must notice at once when a member is silent.
+        let host =
+            if group == GroupId::MAIN { &resources.host.without_quiescence() } else { &resources.host };
+        let conditions = context.conditions.of_group(name);
+        Ok(host.start_machine(raft, options, machine, storage, context.network(group), &conditions)?)
     }
-    (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
-    // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
-    raft.forward_proposals = true;
-    let node = resources.host.start_supervised(
-        raft,
-        options,
-        (machine, Some(Box::new(supervisor))),
-        storage,
-        context.network(group),
-        conditions,
-    )?;
-    Ok((
-        node.handle().cast(),
-        Box::new(|waits| if waits { node.stop() } else { node.stop_without_waiting() }),
-    ))
 }

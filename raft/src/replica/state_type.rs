@@ -1,14 +1,24 @@
 //! What a server does with a user's state outside its state machine, as functions that do not show the state's type.
 
-use std::any::{Any, TypeId, type_name};
+use std::{
+    any::{Any, TypeId, type_name},
+    fmt::Write as _,
+    io::Write as _,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use bytes::Bytes;
 
+use super::failure::TEXT_BYTES;
 use crate::{
-    metadata::SystemCommand,
-    protocol::ReadResult,
-    sessions::SessionCommand,
-    typed::{self, MachineOf as _, State},
+    error::ProgramTooOld,
+    metadata::MetadataCommand,
+    protocol::{ReadResult, VersionSupport},
+    runtime::Check,
+    sessions::{FormatError, SessionCommand, SystemCommand},
+    state_machine::UnknownCommand,
+    typed::{self, DatabaseError, Digest, State},
+    util::codec,
 };
 
 /// The type of a group's state.
@@ -24,6 +34,12 @@ pub(super) struct StateType {
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
     /// Encodes the whole state, with such a limit too.
     pub(super) encode: fn(&dyn Any, usize) -> ReadResult,
+    /// Returns the digest of a view.
+    pub(super) digest: fn(&dyn Any) -> Result<Option<Digest>, DatabaseError>,
+    /// Returns whether the program knows the command of a session.
+    pub(super) check: Check,
+    /// Returns the user's command in that of a session as JSON, or else in hexadecimal.
+    pub(super) show: fn(&Bytes) -> String,
 }
 
 impl StateType {
@@ -35,7 +51,24 @@ impl StateType {
             introduced_in: introduced_in::<S>,
             query: query::<S>,
             encode: encode::<S>,
+            digest: |view| view.downcast_ref().map_or(Ok(None), S::digest),
+            check: check::<S>,
+            show: show::<S>,
         }
+    }
+
+    /// Returns the type of the metadata, which clients cannot read.
+    pub(super) fn of_metadata() -> Self {
+        let check = |command: &Bytes| {
+            let command = SessionCommand::decode(command).map_err(UnknownCommand::new)?;
+            command
+                .payload()
+                .map(|it| codec::decode::<MetadataCommand>(it))
+                .transpose()
+                .map(drop)
+                .map_err(UnknownCommand::new)
+        };
+        Self { check, ..Self::of::<()>() }
     }
 }
 
@@ -64,9 +97,47 @@ fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadRes
 }
 
 fn encode<S: State>(state: &dyn Any, max_bytes: usize) -> ReadResult {
-    match state.downcast_ref().map(|view| S::Machine::encode_view(view, max_bytes)) {
+    match state.downcast_ref().map(|view| S::encode_view(view, max_bytes)) {
         Some(Ok(state)) => ReadResult::Value(state),
         Some(Err(error)) => ReadResult::Failed(error.to_string()),
         None => ReadResult::UnknownCommand,
     }
+}
+
+fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
+    let command = match SessionCommand::decode(command) {
+        Ok(command) => command,
+        Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error)),
+        // Damaged bytes are accepted here, and answered with `NotUnderstood`.
+        Err(FormatError::Damaged) => return Ok(()),
+    };
+    let Some(command) = command.payload() else { return Ok(()) };
+    match SystemCommand::decode(command)? {
+        Some(SystemCommand::BeginVersion(needed)) => {
+            ProgramTooOld::check(VersionSupport { known: S::VERSION, needed }).map_err(UnknownCommand::new)
+        }
+        Some(_) => Ok(()),
+        None => typed::decode_new_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new),
+    }
+}
+
+fn show<S: State>(command: &Bytes) -> String {
+    let command = user_command(command).unwrap_or_default();
+    let json = || {
+        let decoded: S::Command = typed::decode_command(&command).ok()?;
+        // A few more bytes than are shown, so that the text is marked as cut off.
+        let mut buffer = [0; TEXT_BYTES + 4];
+        let mut rest = &mut buffer[..];
+        let is_shown = serde_json::to_writer(&mut rest, &decoded).is_ok() || rest.write_all(b" ").is_err();
+        let length = TEXT_BYTES + 4 - rest.len();
+        is_shown.then(|| String::from_utf8_lossy(&buffer[..length]).into_owned())
+    };
+    let hexadecimal = || {
+        command.iter().take(TEXT_BYTES).fold("0x".to_owned(), |mut text, byte| {
+            let _written = write!(text, "{byte:02x}");
+            text
+        })
+    };
+    // The serde implementation of the command is code of the user too.
+    catch_unwind(AssertUnwindSafe(json)).ok().flatten().unwrap_or_else(hexadecimal)
 }

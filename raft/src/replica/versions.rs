@@ -9,6 +9,8 @@ use crate::{env::sync::Mutex, error::ProgramTooOld, group::GroupId, protocol::Ve
 #[derive(Default)]
 pub(crate) struct Versions {
     groups: Mutex<BTreeMap<GroupId, Version>>,
+    /// The latest versions that the program supports, by the names of the states' types. Version 1 is left out.
+    pub(crate) types: Mutex<BTreeMap<String, u32>>,
 }
 
 #[derive(Clone, Copy)]

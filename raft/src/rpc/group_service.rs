@@ -102,10 +102,6 @@ pub(super) fn serve(
             let cluster = Arc::clone(cluster);
             Serving::later(async move { cluster.transfer_from(replica, NodeId(to)).await })
         }
-        (GroupRequest::Skip { index, without }, Some(replica)) => {
-            let cluster = Arc::clone(cluster);
-            Serving::later(async move { cluster.decide_skip(replica, index, without).await })
-        }
         (GroupRequest::Report, Some(replica)) => {
             Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))
         }

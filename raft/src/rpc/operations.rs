@@ -34,8 +34,8 @@ impl RemoteOperations {
             in_progress += usize::from(is_in_progress);
             is_in_progress || asked.elapsed() < RESULT_LIFETIME
         });
-        let status = cluster.main.node.status();
-        let refusal = match (status.stopped, status.core.leader) {
+        let status = cluster.metadata_replica.node.status();
+        let refusal = match (cluster.stop_reason(), status.core.leader) {
             (Some(_), _) => Some(Response::refused(Reason::Stopped)),
             // Another server may know a leader. If there is none, the caller must be told.
             (None, None) => Some(Response::refused(Reason::NoLeader)),

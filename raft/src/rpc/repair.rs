@@ -43,14 +43,18 @@ impl RepairService {
             RepairRequest::Entries { group, first, last } => {
                 self.read(move || source.entries(group, first, last, max_bytes))
             }
-            RepairRequest::Snapshot { group, least } => {
-                let write = move |output: &mut dyn Write| source.write_state(group, least, output);
+            RepairRequest::State { group, at_least, is_chosen } => {
+                let write =
+                    move |output: &mut dyn Write| source.write_state(group, at_least, is_chosen, output);
                 Serving::Ready(self.downloads.begin(max_bytes, write))
             }
         }
     }
 
-    fn read(&self, read: impl FnOnce() -> Result<Response, StorageError> + Send + 'static) -> Serving {
+    pub(super) fn read(
+        &self,
+        read: impl FnOnce() -> Result<Response, StorageError> + Send + 'static,
+    ) -> Serving {
         let (thread, (completion, ticket)) = (Arc::clone(&self.thread), Completion::ticket());
         let respond = move || {
             let response = read().unwrap_or_else(|error| Response::Failed(error.to_string()));
@@ -64,7 +68,7 @@ impl RepairService {
     }
 }
 
-/// The service of a server that cannot start until its main group is repaired. The others may need its data for their own
+/// The service of a server that cannot start until its metadata and its main group are repaired. The others may need its data for their own
 /// repairs.
 pub(crate) struct DamagedService {
     service: RepairService,

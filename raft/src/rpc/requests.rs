@@ -72,7 +72,7 @@ type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<Serving> + Send>;
 impl Serving {
     /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
-        Self::queued((GroupId::MAIN, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
+        Self::queued((GroupId::METADATA, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
     }
 
     pub(super) fn queued<F: Future<Output = Self> + Send + 'static>(

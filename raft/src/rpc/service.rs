@@ -13,7 +13,6 @@ use super::{
 use crate::{
     client::Forwarder,
     cluster::{Cluster, RepairSource, serve_locate},
-    consensus::LogIndex,
     env,
     group::GroupId,
     protocol::{BootstrapState, Reason, Request, Response, to_json},
@@ -57,7 +56,7 @@ impl Service for RpcService {
             }
             Request::FindGroup { name, must_exist } => {
                 let lookup = find_group(shared(), name, must_exist);
-                return Serving::queued((GroupId::MAIN, RequestKind::Lookup), 1, |_| async {
+                return Serving::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
                     Serving::Ready(lookup.await)
                 });
             }
@@ -66,11 +65,6 @@ impl Service for RpcService {
             Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
             Request::LedGroups => Response::LedGroups(cluster.led_groups()),
             Request::Admin { id, request } => self.operations.follow(cluster, id, request),
-            Request::CopyReplica { group, after } => {
-                let cluster = shared();
-                let write = move |output: &mut dyn Write| cluster.write_copy(group, LogIndex(after), output);
-                self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), write)
-            }
             Request::Repair(request) => return self.repairs.serve(self.repair_source(), request),
             Request::Backup => self.begin_backup(),
             Request::CanExport(groups) => {
@@ -97,8 +91,11 @@ impl Service for RpcService {
                 return Serving::later(async move { cluster.serve_join(new_member, clock_ms).await });
             }
             Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
-            Request::JoinProgress => cluster.join_obstacle().map_or(Response::Done, Response::InProgress),
-            Request::VoteOnSkip { group, skip, promises } => cluster.vote_on_skip(group, skip, promises),
+
+            Request::PromiseSkip { group, index, round } => {
+                let cluster = shared();
+                return self.repairs.read(move || Ok(cluster.promise_skip(group, index, round)));
+            }
             Request::Locate { server, address } => {
                 serve_locate(cluster.context.server, &cluster.context.metadata, server, &address)
             }
@@ -163,8 +160,8 @@ async fn pause(cluster: Arc<Cluster>, time: Duration) -> Response {
     Response::Committed(cluster.pause_replicas(time).await)
 }
 
-/// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if the main group
-/// has no leader, so that the other groups stay available then.
+/// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if they
+/// have no leader, so that the other groups stay available then.
 async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Response {
     let is_current = timeout(LOOKUP_TIMEOUT, cluster.refresh()).await == Some(true);
     match cluster.group_named(&name) {
@@ -178,7 +175,7 @@ async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Re
 
 async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
     // Without a leader, the refresh would wait for one, while another server may know it.
-    if cluster.main.node.status().core.leader.is_none() || !cluster.refresh().await {
+    if cluster.metadata_replica.node.status().core.leader.is_none() || !cluster.refresh().await {
         return Response::refused(Reason::NoLeader);
     }
     cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)

@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{
-    applier::{AnyApplier, Applier, ApplyJob, Waiters},
+    applier::{AnyApplier, Applier, ApplyJob, Waiters, machine::Machine},
     call,
     event::Event,
     job_queue::{JobQueue, Next},
@@ -28,7 +28,6 @@ use crate::{
         sync::{Condvar, Mutex, unlocked},
         thread,
     },
-    state_machine::StateMachine,
     util::latch::LatchGuard,
 };
 
@@ -77,11 +76,7 @@ struct State {
 }
 
 impl ApplyTask {
-    pub(crate) fn new<S: StateMachine>(
-        applier: Applier<S>,
-        node: Arc<Shared>,
-        alive: LatchGuard,
-    ) -> Arc<Self> {
+    pub(crate) fn new<S: Machine>(applier: Applier<S>, node: Arc<Shared>, alive: LatchGuard) -> Arc<Self> {
         let waiters = Arc::clone(&applier.waiters);
         let applier = Mutex::new(Some((Box::new(applier) as _, alive)));
         Arc::new(Self { queue: JobQueue::new(), waiters, applier, node, was_slow: AtomicBool::new(false) })

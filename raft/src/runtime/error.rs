@@ -5,7 +5,7 @@ use std::{any::Any, fmt, io, sync::Arc, time::Duration};
 use super::options::OptionsError;
 use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
-    state_machine::{ApplyError, RestoreError, StateError, UnknownCommand},
+    state_machine::{RestoreError, StateError, UnknownCommand},
 };
 
 /// Why a node could not be started.
@@ -183,14 +183,6 @@ impl StopReason {
 
     pub(super) fn command_panicked(index: LogIndex, payload: &(dyn Any + Send)) -> Self {
         Self::CommandPanicked { index, message: panic_message(payload).into() }
-    }
-
-    /// Returns the reason for stopping when the state machine could not apply the committed command at `index`.
-    pub(super) fn not_applied(index: LogIndex, error: ApplyError) -> Self {
-        match error {
-            ApplyError::UnknownCommand(error) => Self::UnknownCommand { index, error: Arc::new(error) },
-            ApplyError::State(error) => error.into(),
-        }
     }
 }
 

@@ -4,12 +4,7 @@ use std::time::Duration;
 
 use super::{
     applier::ApplyReport,
-    driver::{
-        membership::MembershipChange,
-        proposals::Proposal,
-        reads::Read,
-        snapshots::{SnapshotMade, rebuild::RebuildRequest},
-    },
+    driver::{membership::MembershipChange, proposals::Proposal, reads::Read, snapshots::SnapshotMade},
     error::StopReason,
     quiesce::QuiesceSignal,
     request::{
@@ -69,8 +64,12 @@ pub(crate) enum Control {
     SnapshotMade(Box<SnapshotMade>),
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
-    /// A step towards replacing the state with a copy from another node.
-    Rebuild(RebuildRequest),
+    /// See [`Handle::discard_log`](crate::Handle::discard_log).
+    DiscardLog {
+        last: LogIndex,
+        is_first: bool,
+        completion: Completion<bool>,
+    },
     /// A signal from the server's failure detector.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.

@@ -12,10 +12,11 @@ use std::{
 use slog::{Logger, o};
 
 use super::{
+    applier::machine::Machine,
     applier_pool::{ApplierPool, ApplyTask},
     clock::{Clock as _, SystemClock, Ticker},
     commit_notices::CommitNotices,
-    driver::{Driver, Supervised, memory_budget::MemoryBudget},
+    driver::{Driver, memory_budget::MemoryBudget},
     error::{Part, StartError},
     event::{Control, Event, LoopSender, NodeKey},
     main_loop::MainLoop,
@@ -145,7 +146,7 @@ impl Host {
     }
 
     /// Lets idle groups quiesce. This applies to nodes that are started after this call with a [sender of a
-    /// group](crate::TcpTransport::sender_of) of this transport, except for the main group.
+    /// group](crate::TcpTransport::sender_of) of this transport, except for [`GroupId::DEFAULT`].
     ///
     /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member
     /// of its group.
@@ -169,6 +170,11 @@ impl Host {
         Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
     }
 
+    /// Returns this host for nodes that never quiesce.
+    pub(crate) fn without_quiescence(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
+    }
+
     /// Starts a node with the state that is in `storage`.
     ///
     /// The transport must pass messages from peers to the node's [`Handle`](super::Handle). Until it does, the node
@@ -189,20 +195,19 @@ impl Host {
         logger: Logger,
     ) -> Result<Node<S>, StartError> {
         let conditions = Conditions::new(logging::non_blocking(logger));
-        let started =
-            self.start_supervised(config, options, (state_machine, None), storage, transport, &conditions);
+        let started = self.start_machine(config, options, state_machine, storage, transport, &conditions);
         logging::flush();
         let mut node = started?;
         node.flushes_log = true;
         Ok(node)
     }
 
-    /// Like [`start`](Self::start), for a state machine that may have a supervisor, and a node that shares a registry of conditions.
-    pub(crate) fn start_supervised<S: StateMachine>(
+    /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of conditions.
+    pub(crate) fn start_machine<S: Machine>(
         &self,
         config: Config,
         options: Options,
-        state_machine: Supervised<S>,
+        state_machine: S,
         storage: impl StorageWriter + 'static,
         transport: impl Transport + 'static,
         conditions: &Conditions,
@@ -219,8 +224,8 @@ impl Host {
         let parts =
             [(Part::StateMachine, applying.1), (Part::Storage, writing.1), (Part::Snapshot, snapshotting.1)];
         let threads = Threads::new(in_loop.1, parts, Arc::clone(&applier), &driver.context.options);
-        // The main group never quiesces, because it manages the servers and their groups.
-        let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::MAIN);
+        // On a server, this group has the metadata, without which no other group can be found.
+        let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::DEFAULT);
         let registration =
             detector.map(|thread| Registration::take(thread.registry(), transport.group(), to_loop.clone()));
         to_loop.send(Event::Start(Box::new(RunningNode {

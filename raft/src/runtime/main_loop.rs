@@ -217,7 +217,7 @@ impl RunningNode {
         self.send()?;
         let has_turned = self.update_quiescence(is_tick, now);
         let driver = &mut self.driver;
-        if !driver.snapshots.is_rebuilding() && self.applier.queue.push(&mut driver.dispatch.jobs) {
+        if self.applier.queue.push(&mut driver.dispatch.jobs) {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         self.begin_snapshot_task();
@@ -282,7 +282,7 @@ impl Driver {
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
-        self.snapshots.advance_rebuild(&self.raw, &mut self.writes, &self.dispatch, &self.context);
+
         self.proposals.check_pause(&self.raw, self.context.now());
         Ok(has_news)
     }

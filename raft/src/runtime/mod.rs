@@ -62,12 +62,16 @@ mod writer_thread;
 pub(crate) use self::{
     applier::{
         activity::Call,
-        checkpoint::{apply_and_commit, open_checkpoint_marker},
-        supervisor::Supervisor,
+        checkpoint::is_checkpoint_marker,
+        machine::{Check, Machine, MachineStatus},
         wait_for_descriptor,
     },
+    driver::log_time::LogClock,
     error::panic_message,
-    request::ticket::{Completion, WakeUp, call},
+    request::{
+        batch::Outcomes,
+        ticket::{Completion, WakeUp, call},
+    },
     thread_role::ThreadRole,
     validate::free_descriptors,
 };

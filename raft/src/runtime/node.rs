@@ -33,7 +33,7 @@ use crate::{
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is made.
 ///
 /// If one of the parts panics, the node stops, and the reason names that part. Other nodes are not affected.
-pub struct Node<S: StateMachine> {
+pub struct Node<S> {
     handle: Handle<S>,
     /// `None` after the node was told to stop.
     threads: Option<Threads>,
@@ -82,10 +82,6 @@ impl Threads {
 }
 
 impl<S: StateMachine> Node<S> {
-    pub(super) fn new(shared: Arc<Shared>, threads: Threads, host: Host) -> Self {
-        Self { handle: Handle::new(shared), threads: Some(threads), flushes_log: false, _host: host }
-    }
-
     /// Starts a node with the state that is in `storage`.
     ///
     /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives nothing.
@@ -106,6 +102,12 @@ impl<S: StateMachine> Node<S> {
         let host = Host::named(&format!("quorate-{}", config.id), 1, &options.overrides)
             .map_err(StartError::Thread)?;
         host.start(config, options, state_machine, storage, transport, logger)
+    }
+}
+
+impl<S> Node<S> {
+    pub(super) fn new(shared: Arc<Shared>, threads: Threads, host: Host) -> Self {
+        Self { handle: Handle::new(shared), threads: Some(threads), flushes_log: false, _host: host }
     }
 
     /// Returns a handle for clients and for the transport.
@@ -159,13 +161,13 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
-impl<S: StateMachine> Drop for Node<S> {
+impl<S> Drop for Node<S> {
     fn drop(&mut self) {
         self.join(Event::Stop(StopReason::Requested));
     }
 }
 
-impl<S: StateMachine> fmt::Debug for Node<S> {
+impl<S> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("handle", &self.handle).finish()
     }

@@ -23,7 +23,7 @@ use super::{
     event::{Control, NodeKey, Request},
     metrics::NodeMetrics,
     quiesce::node::Quiescence,
-    request::outcome::RefusalReason,
+    request::outcome::{Outcome, RefusalReason},
     shared::Shared,
     status::NodeStatus,
     writer::{AnyWriter, WriteJob, WriteReport},
@@ -132,7 +132,8 @@ impl RunningNode {
     }
 
     pub(super) fn on_control(&mut self, control: Control) {
-        let Driver { raw, context, snapshots, writes, dispatch, transfers, contacts, .. } = &mut self.driver;
+        let Driver { raw, context, snapshots, writes, dispatch, transfers, contacts, log_clock, .. } =
+            &mut self.driver;
         match control {
             Control::Campaign => {
                 if let Err(error) = raw.campaign() {
@@ -141,9 +142,14 @@ impl RunningNode {
             }
             Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
             Control::CompactionNeeded => snapshots.compaction.hurry(),
-            Control::Rebuild(request) => snapshots.on_rebuild_request(request, dispatch),
+            Control::DiscardLog { last, is_first, completion } => {
+                completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)))
+            }
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
-            Control::TransferAndStop => transfers.begin_stop(raw, contacts, context),
+            Control::TransferAndStop => {
+                log_clock.iter_mut().for_each(|clock| clock.before_hand_over(raw));
+                transfers.begin_stop(raw, contacts, context);
+            }
         }
     }
 

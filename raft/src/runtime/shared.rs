@@ -10,9 +10,9 @@ use std::{
 };
 
 use super::{
-    applier::activity::Activity,
+    applier::{activity::Activity, machine::Check},
     clock::SystemClock,
-    driver::{Driver, proposals::Check},
+    driver::Driver,
     error::StopReason,
     event::{Event, LoopSender, PeerEvent, Request},
     guard::SharedGuard,

@@ -7,7 +7,7 @@ use slog::warn;
 use super::{Server, builder::Settings, log_addresses::LogAddresses};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group, Operations},
-    cluster::{Cluster, ClusterMetrics, EventLog, ReconcilerThread, RepairThread, WatchdogThreads},
+    cluster::{Cluster, EventLog, ReconcilerThread, RepairThread, WatchdogThreads},
     data_dir::DataDir,
     env::{
         self,
@@ -121,7 +121,8 @@ impl Admitted {
         metadata.locate(self.admission.node(), &self.address);
         addresses.set_source(&metadata);
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
-        let failures = Arc::new(Failures::open(&self.directory, &self.admission, &metadata, &logger)?);
+        let failures = Arc::new(Failures::open(&self.directory, &logger)?);
+        failures.skips.learn(GroupId::MAIN, 0, &self.admission.skipped);
         Ok(ServerContext {
             server: self.admission.node(),
             initial_members: self.admission.initial_members.clone(),
@@ -179,40 +180,45 @@ impl Admitted {
         Host::named("quorate", loops, &node.overrides)?.with_quiescence(transport, heartbeat, election)
     }
 
-    /// Starts the main group in `slot`, after it has repaired it if necessary.
-    fn start_main(
+    /// Starts the group in `slot`, after it has repaired it if necessary.
+    fn start_group(
         &self,
         context: &ServerContext,
         slot: &ReplicaSlot,
         repairer: &mut Repairer,
     ) -> Result<Arc<Replica>, ServerError> {
         loop {
-            self.repair_main(context, repairer)?;
+            self.repair(context, repairer)?;
             slot.reconcile(context).map_err(|error| match error {
                 StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
                 StartReplicaError::Log(error) => error.into(),
                 StartReplicaError::Node(error) => error.into(),
             })?;
             let is_damaged =
-                || context.resources().is_some_and(|resources| resources.log.is_damaged(GroupId::MAIN));
+                || context.resources().is_some_and(|resources| resources.log.is_damaged(slot.group));
             if slot.replica().is_some() || !is_damaged() {
                 return slot.replica().ok_or(ServerError::Removed);
             }
         }
     }
 
-    /// Starts the main group in `slot`, and the threads beside it.
+    /// Starts the metadata, the main group in `slot`, and the threads beside them.
     fn run(self, context: ServerContext, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
         let mut repairer = Repairer::new(context.conditions.clone());
-        let main = self.start_main(&context, slot, &mut repairer)?;
-        let metadata = Arc::downgrade(&context.metadata);
-        main.node.set_addresses(move || {
-            metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
-        });
+        let metadata = Arc::new(ReplicaSlot::of_metadata(&context, &self.main_config()));
+        // The main group comes first, so that a program that is too old or cannot open its state takes no part in the cluster.
+        self.start_group(&context, slot, &mut repairer)?;
+        let metadata_replica = self.start_group(&context, &metadata, &mut repairer)?;
         let seeds = self.settings.mode.addresses().to_vec();
         let (pool, group_config, config) = (self.pool(&context), self.main_config(), self.settings.config);
-        let cluster =
-            Arc::new(Cluster::new(context, (Arc::clone(slot), main), pool, group_config, self.events));
+        let cluster = Cluster::new(
+            context,
+            [metadata, Arc::clone(slot)],
+            metadata_replica,
+            pool,
+            group_config,
+            self.events,
+        );
         let mut threads = Threads {
             #[cfg(feature = "dashboard")]
             dashboard: None,
@@ -225,8 +231,8 @@ impl Admitted {
         };
         threads.watchdog =
             Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
-        let (context, metrics) = (&cluster.context, cluster.main.node.metrics());
-        metrics.add(ClusterMetrics(Arc::downgrade(&cluster)));
+        let (context, metrics) = (&cluster.context, &cluster.metrics);
+
         metrics.add(Arc::clone(&repairer.metrics));
         let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
         metrics.add(Arc::clone(&control));

@@ -88,6 +88,6 @@ impl DataSource for Cluster {
     }
 
     fn metrics(&self) -> String {
-        self.main.node.metrics().render()
+        self.metrics.render()
     }
 }

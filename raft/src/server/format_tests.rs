@@ -26,6 +26,7 @@ use crate::{
     runtime::Consistency,
     sessions::{SessionId, SessionRefusal, SessionResponse},
     storage::{DamagedEntries, LogSummary},
+    util::codec,
 };
 
 /// The files with the encoded values of each version, beginning with the oldest.
@@ -180,8 +181,8 @@ fn replies() -> Vec<Reply> {
     let mut replies =
         vec![Reply::User(b"reply".to_vec().into()), Reply::Skipped, Reply::NotEncoded("why".to_owned())];
     replies.extend([SystemReply::Done, SystemReply::Epoch(CLOCK_MS)].map(Reply::System));
-    replies.extend(of_members.map(SystemReply::Members).map(Reply::System));
-    replies.extend(of_groups.map(SystemReply::Groups).map(Reply::System));
+    replies.extend(of_members.map(MetadataReply::Members).map(Reply::System));
+    replies.extend(of_groups.map(MetadataReply::Groups).map(Reply::System));
     replies
 }
 
@@ -330,7 +331,7 @@ fn system_commands() -> Vec<SystemCommand> {
         SystemCommand::Resume,
         SystemCommand::BeginVersion(2),
         SystemCommand::Digest(7),
-        SystemCommand::Supersede(Supersede {
+        MetadataCommand::Supersede(Supersede {
             predecessor: 7,
             node: 4,
             store: 1004,
@@ -338,8 +339,8 @@ fn system_commands() -> Vec<SystemCommand> {
             groups,
         }),
     ];
-    commands.extend(of_members.map(SystemCommand::Members));
-    commands.extend(of_groups.map(SystemCommand::Groups));
+    commands.extend(of_members.map(MetadataCommand::Members));
+    commands.extend(of_groups.map(MetadataCommand::Groups));
     commands
 }
 

@@ -1,6 +1,6 @@
 //! Starts named groups: further replicated states of a server, each with its own Raft group.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::type_name, sync::Arc, time::Duration};
 
 use crate::{
     client::{Group, Operations},
@@ -76,7 +76,7 @@ impl GroupBuilder {
     /// move to other servers, and a server runs a replica only if its program has started the group.
     ///
     /// If this program has already started the group, this returns the same group, and `state` has no effect.
-    /// In any case, it first waits until the main group's leader has confirmed that the group still exists.
+    /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
     ///
     /// If the state panics while it applies a command, its replica [stops applying](crate::guide::failures). Other groups
     /// continue. [`Group::status`] tells the reason.
@@ -97,7 +97,7 @@ impl GroupBuilder {
         if ThreadRole::is_any() {
             return Err(GroupError::WouldDeadlock);
         }
-        let groups = self.cluster.find_or_create(&self.names, &self.on, self.timeout)?;
+        let groups = self.cluster.find_or_create(&self.names, &self.on, type_name::<R>(), self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {
             let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;
             Ok(Group::local(slot, &self.cluster.pool, Operations(Arc::clone(&self.cluster) as _)))

@@ -88,14 +88,14 @@ pub use self::{
     group_builder::GroupBuilder,
 };
 use crate::{
-    client::{Group, Operation, Operations, refused, spawn_operation},
+    client::{Group, GroupLeadership, Operation, Operations, refused, spawn_operation},
     cluster::Cluster,
     consensus::NodeId,
     env::{Signals, sync::Mutex, thread},
     group::GroupId,
     logging,
     metrics::Metrics,
-    runtime::{NodeStatus, StatusChanges, StopReason, ThreadRole, leadership::LeadershipChanges},
+    runtime::{NodeStatus, StatusChanges, StopReason, ThreadRole},
     typed::State,
 };
 pub use crate::{
@@ -139,7 +139,7 @@ impl<R: State> Server<R> {
     }
 
     /// Returns an iterator that tells when this server becomes the leader, and when it steps down. Use it for work that
-    /// only one server may do at a time. See [`LeadershipChanges`] and the example `workers`.
+    /// only one server may do at a time. See [`LeadershipChanges`](crate::runtime::leadership::LeadershipChanges) and the example `workers`.
     ///
     /// ```no_run
     /// # use quorate::{LeadershipChange, Replicated, Server};
@@ -154,8 +154,8 @@ impl<R: State> Server<R> {
     /// # }
     /// ```
     #[must_use]
-    pub fn leadership(&self) -> LeadershipChanges {
-        self.cluster.main.node.leadership()
+    pub fn leadership(&self) -> GroupLeadership {
+        self.main.leadership()
     }
 
     /// Returns a builder for a **group**: another replicated state on the same servers, with its own leader.
@@ -287,14 +287,15 @@ impl<R: State> Server<R> {
     /// conditions: see [`NodeStatus`].
     #[must_use]
     pub fn status(&self) -> NodeStatus {
-        self.cluster.main.node.status()
+        self.cluster.status()
     }
 
     /// Returns an iterator over the server's status. It returns a new status whenever something important changes: see
     /// [`StatusChanges`].
     #[must_use]
     pub fn status_changes(&self) -> StatusChanges {
-        self.cluster.main.node.status_changes()
+        let cluster = Arc::clone(&self.cluster);
+        StatusChanges::of_server(move || (cluster.status(), cluster.main_replica().node.status_changes()))
     }
 
     /// Returns a report on the server: its role, the other members, the disk, and its [conditions](crate::guide::health).
@@ -308,14 +309,14 @@ impl<R: State> Server<R> {
     /// their reports, and waits up to half a second if one does not answer.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.cluster.main.node.metrics()
+        self.cluster.metrics.clone()
     }
 
     /// Returns why the server has stopped by itself, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
         // The program may exit as soon as it knows the reason.
-        self.cluster.main.node.stop_reason().inspect(|_| logging::flush())
+        self.cluster.stop_reason().inspect(|_| logging::flush())
     }
 
     /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually calls
@@ -329,9 +330,8 @@ impl<R: State> Server<R> {
     /// In a closure or a method of a state, because the server cannot stop before that has returned.
     pub fn wait(&self) -> StopReason {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
-        let stopped = self.status_changes().find_map(|status| status.stopped);
-        logging::flush();
-        stopped.unwrap_or(StopReason::Requested)
+        self.cluster.metadata_replica.node.status_changes().for_each(drop);
+        self.stop_reason().unwrap_or(StopReason::Requested)
     }
 
     /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this at the end of
@@ -393,6 +393,6 @@ impl<R> Deref for Server<R> {
 
 impl<R> fmt::Debug for Server<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("status", &self.cluster.main.node.status()).finish_non_exhaustive()
+        f.debug_struct("Server").field("status", &self.cluster.status()).finish_non_exhaustive()
     }
 }

@@ -1,4 +1,4 @@
-//! Repairs the main group before the server starts.
+//! Repairs the metadata and the main group before the server starts.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -23,7 +23,7 @@ use crate::{
 /// The shortest and the longest pause before the other servers are asked again.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Takes the place of the main group's node, to which the other servers already send messages.
+/// Takes the place of the node of the metadata, to which the other servers already send messages.
 struct Discard;
 
 impl Inbox for Discard {
@@ -35,14 +35,12 @@ impl Inbox for Discard {
 }
 
 impl Admitted {
-    /// Returns when the main group is not damaged. Meanwhile the other servers can read this one's log.
-    pub(super) fn repair_main(
-        &self,
-        context: &ServerContext,
-        repairer: &mut Repairer,
-    ) -> Result<(), ServerError> {
+    /// Returns when neither the metadata nor the main group are damaged. Meanwhile the other servers can read this one's log.
+    pub(super) fn repair(&self, context: &ServerContext, repairer: &mut Repairer) -> Result<(), ServerError> {
         let Some(log) = context.resources().map(|resources| resources.log) else { return Ok(()) };
-        if !log.is_damaged(GroupId::MAIN) {
+        let mut groups = vec![GroupId::METADATA, GroupId::MAIN];
+        groups.retain(|group| log.is_damaged(*group));
+        if groups.is_empty() {
             return Ok(());
         }
         let (config, source) =
@@ -66,7 +64,7 @@ impl Admitted {
             transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
         }
         let pool = self.pool(context);
-        let repaired = self.await_repair(context, &log, &pool, repairer, &service);
+        let repaired = self.await_repair(context, (&log, &groups), &pool, repairer, &service);
         pool.close();
         service.stop();
         repaired
@@ -75,7 +73,7 @@ impl Admitted {
     fn await_repair(
         &self,
         context: &ServerContext,
-        log: &DiskLog,
+        (log, groups): (&DiskLog, &[GroupId]),
         pool: &ConnectionPool,
         repairer: &mut Repairer,
         service: &DamagedService,
@@ -84,7 +82,11 @@ impl Admitted {
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
             let peers = RemotePeers::new(pool, context, &addresses);
-            let reason = match repairer.round(log, &[GroupId::MAIN], &peers).pop() {
+            let reason = match repairer
+                .round(log, groups, &peers)
+                .into_iter()
+                .find(|(_, it)| *it != Progress::Repaired)
+            {
                 Some((_, Progress::Waiting(reason))) => reason,
                 Some((_, Progress::Underway | Progress::NeedsSnapshot { .. })) => continue,
                 Some((_, Progress::Repaired)) | None => {

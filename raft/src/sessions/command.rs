@@ -52,10 +52,10 @@ impl Default for SessionOptions {
     }
 }
 
-/// A command for a state machine in [`Sessions`](super::Sessions), as it is written to the log.
+/// A command for a group of a server, as it is written to the log.
 ///
 /// # Bytes
-/// The first byte contains the format and the kind. The leader's [`Timestamp`] follows: the term and the milliseconds,
+/// The first byte contains the format and the kind. The leader's timestamp follows: the term and the milliseconds,
 /// each as eight bytes, little-endian. Clients leave these bytes zero, and the leader overwrites them. All other
 /// numbers have a variable length, with seven bits in each byte. A session is its index, followed by its nonce. The
 /// last field ends with the entry.
@@ -123,11 +123,6 @@ impl SessionCommand {
         }
     }
 
-    /// Returns the command for the inner state machine if `bytes` are a [plain](Self::Plain) command.
-    pub(crate) fn plain_payload(bytes: &[u8]) -> Option<&[u8]> {
-        bytes.strip_prefix(&[PLAIN])?.get(TIMESTAMP_BYTES..)
-    }
-
     /// Encodes the command, with an empty timestamp.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -168,7 +163,7 @@ impl SessionCommand {
     }
 
     /// Decodes a command, and also returns its timestamp.
-    pub(super) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
+    pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
         let mut reader = Reader::new(bytes.clone());
         let kind = reader.byte()?;
         if !(PLAIN..=PASS_TIME).contains(&kind) {
@@ -213,7 +208,7 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
 
 /// Writes `timestamp` into an encoded command. The command is copied only if its memory is shared. Bytes that are too
 /// short for a command stay as they are.
-pub(super) fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
+pub(crate) fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
     let mut command = BytesMut::from(command);
     if let Some(mut field) = command.get_mut(1..=TIMESTAMP_BYTES) {
         field.put_u64_le(timestamp.term.0);

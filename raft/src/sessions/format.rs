@@ -1,6 +1,4 @@
-//! The encoding of the fields in commands and snapshots: numbers of variable length, and byte strings.
-
-use std::io::{self, Read, Write};
+//! The encoding of the fields in commands.
 
 use bytes::{Buf, BufMut, Bytes};
 // Seven bits in each byte, as in protobuf. The crate prost is a dependency already, and its implementation is well
@@ -19,9 +17,6 @@ pub enum FormatError {
     /// The bytes were written by another version, or do not belong to sessions at all.
     #[error("format {0:#04x} is not known here: run a version that can read it")]
     UnknownFormat(u8),
-    /// The table of sessions contradicts itself. For example, its sessions are not in the order of their ids.
-    #[error("the table of sessions contradicts itself: the snapshot was not made by this library")]
-    Contradiction,
 }
 
 quorate_consensus::debug_as_display!(FormatError);
@@ -66,51 +61,4 @@ impl Reader {
     pub(super) fn end(&self) -> Result<(), FormatError> {
         if self.bytes.is_empty() { Ok(()) } else { Err(FormatError::Damaged) }
     }
-}
-
-/// The size of the largest number, with seven bits in each byte.
-const NUMBER_BYTES_MAX: usize = 10;
-
-pub(super) fn write_number(output: &mut dyn Write, number: u64) -> io::Result<()> {
-    let mut bytes = [0; NUMBER_BYTES_MAX];
-    let mut rest = &mut bytes[..];
-    encode_varint(number, &mut rest);
-    let length = NUMBER_BYTES_MAX - rest.len();
-    output.write_all(bytes.get(..length).unwrap_or_default())
-}
-
-pub(super) fn read_byte(input: &mut dyn Read) -> io::Result<u8> {
-    let mut byte = [0];
-    input.read_exact(&mut byte)?;
-    Ok(byte[0])
-}
-
-pub(super) fn read_number(input: &mut dyn Read) -> io::Result<u64> {
-    let mut bytes = Vec::with_capacity(NUMBER_BYTES_MAX);
-    loop {
-        let byte = read_byte(input)?;
-        bytes.push(byte);
-        let is_last = byte < 0x80;
-        if is_last || bytes.len() == NUMBER_BYTES_MAX {
-            return decode_varint(&mut &bytes[..]).map_err(|_| damaged());
-        }
-    }
-}
-
-pub(super) fn write_run(output: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
-    write_number(output, bytes.len() as u64)?;
-    output.write_all(bytes)
-}
-
-/// Reads a byte string after its length. Memory is allocated only for bytes that exist, so a wrong length in damaged
-/// data does no harm.
-pub(super) fn read_run(input: &mut dyn Read) -> io::Result<Bytes> {
-    let length = read_number(input)?;
-    let mut bytes = Vec::new();
-    input.take(length).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 == length { Ok(bytes.into()) } else { Err(damaged()) }
-}
-
-fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, FormatError::Damaged)
 }

@@ -6,7 +6,7 @@
 //! machine stores the response with this number. If the same command comes again, it changes nothing and gets the first
 //! response.
 //!
-//! [`Sessions`] adds this to the state of each group of a server. The responses are part of the replicated state, so they survive
+//! Each group of a server has a [`SessionTable`]. The responses are part of the replicated state, so they survive
 //! changes of the leader, restarts and snapshots.
 //!
 //! # When a session ends
@@ -33,21 +33,22 @@
 //!
 //! # The log's time
 //! The timeouts of sessions and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
-//! same time, which is part of the log. The leader writes a [timestamp](crate::Timestamp) from its monotonic clock into
+//! same time, which is part of the log. The leader writes a timestamp from its monotonic clock into
 //! each command. The clocks of clients do not matter, and neither does the date on any machine. The time stands still
 //! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.
 
 mod command;
 mod format;
 mod response;
-mod snapshot;
-mod state_machine;
+
+mod system;
 mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use command::stamp;
 pub use command::{SessionCommand, SessionId, SessionOptions};
 pub use format::FormatError;
-pub use response::{SessionRefusal, SessionResponse, StoredResponse};
-pub(crate) use snapshot::{skip as skip_sessions, write_none as write_no_sessions};
-pub use state_machine::Sessions;
+pub use response::{Reply, SessionRefusal, SessionResponse};
+pub(crate) use system::{SnapshotHeader, SystemCommand, SystemState};
+pub(crate) use table::{SessionTable, StoredSessions};

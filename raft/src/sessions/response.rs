@@ -1,17 +1,16 @@
-//! The responses to commands of sessions, and how they are stored.
+//! The responses to commands of sessions.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::SessionId;
-use crate::state_machine::RestoreError;
 
 /// The response to a [`SessionCommand`](super::SessionCommand).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[must_use = "a command may have been refused"]
-pub enum SessionResponse<R> {
+pub enum SessionResponse {
     /// The state machine has applied the command, now or when it came for the first time. This is its response.
-    Applied(R),
+    Applied(Reply),
     /// The session was opened, and this is its id.
     Opened(SessionId),
     /// The session stays open.
@@ -54,46 +53,26 @@ pub enum SessionRefusal {
 
 quorate_consensus::debug_as_display!(SessionRefusal);
 
-/// A response that can be stored, so that a client gets it again when it sends the same command again.
-pub trait StoredResponse: Clone + Send + Sync + 'static {
-    /// Appends the encoded response to `out`. The library stores the length itself.
-    fn encode(&self, out: &mut Vec<u8>);
-
-    /// Returns about how many bytes the response needs, for [the limit](crate::guide::limits#sessions). By default, this encodes
-    /// it.
-    fn size(&self) -> usize {
-        let mut bytes = Vec::new();
-        self.encode(&mut bytes);
-        bytes.len()
-    }
-
-    /// Decodes a response.
-    ///
-    /// # Errors
-    /// [`RestoreError`] if the bytes are not a response. The node stops, as it does if a snapshot cannot be restored.
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError>;
+/// The reply to a command for a group's state. Sessions store it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    /// The encoded reply of the state.
+    User(Bytes),
+    /// A command of the library itself was applied, and this is the epoch after it.
+    Epoch(u64),
+    /// An operator has skipped the command, because the state has failed at it.
+    Skipped,
+    /// The command was applied, but its reply cannot be encoded or sent, for this reason.
+    NotEncoded(String),
 }
 
-impl StoredResponse for Bytes {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self);
-    }
-
-    fn size(&self) -> usize {
-        self.len()
-    }
-
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
-        Ok(bytes)
-    }
-}
-
-impl StoredResponse for u64 {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_le_bytes());
-    }
-
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
-        Ok(Self::from_le_bytes((&*bytes).try_into().map_err(RestoreError::new)?))
+impl Reply {
+    /// Returns the bytes of the user's data, or of the text.
+    pub(crate) const fn size(&self) -> usize {
+        match self {
+            Self::User(reply) => reply.len(),
+            Self::NotEncoded(reason) => reason.len(),
+            Self::Epoch(_) | Self::Skipped => 0,
+        }
     }
 }

@@ -13,11 +13,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use bytes::Bytes;
 use rpds::RedBlackTreeMapSync;
+use serde::{Deserialize, Serialize};
 
 use super::{
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
-    response::{SessionRefusal, StoredResponse},
+    response::{Reply, SessionRefusal, SessionResponse},
 };
 use crate::{
     consensus::LogIndex,
@@ -46,11 +48,11 @@ pub(super) struct Limits {
 }
 
 /// All sessions after a certain entry of the log.
-pub(super) struct Table<R> {
+pub(crate) struct SessionTable {
     time: LogTime,
     /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only the part
     /// that changes.
-    sessions: OpenSessions<R>,
+    sessions: OpenSessions,
     /// When each session ends if no further command comes, the earliest first.
     ends: BTreeSet<(u64, SessionId)>,
     /// The index of each session's last command, the least recently used session first.
@@ -71,14 +73,14 @@ struct ResponseSizes {
 }
 
 /// The contents of the table that are part of a snapshot.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct Contents<R> {
+#[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct StoredSessions {
     pub(super) time: LogTime,
-    pub(super) sessions: OpenSessions<R>,
+    pub(super) sessions: OpenSessions,
 }
 
 /// The log's time. It is the same on all nodes that have applied the same commands.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct LogTime {
     /// The sum of the times that all leaders have measured, in milliseconds.
     pub(super) now_ms: u64,
@@ -87,11 +89,11 @@ pub(super) struct LogTime {
 }
 
 /// The sessions that are open.
-pub(super) type OpenSessions<R> = RedBlackTreeMapSync<SessionId, SessionState<R>>;
+pub(super) type OpenSessions = RedBlackTreeMapSync<SessionId, SessionState>;
 
 /// One session.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct SessionState<R> {
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(super) struct SessionState {
     pub(super) timeout_ms: u64,
     pub(super) window: u64,
     /// The log's time of its last command, in milliseconds.
@@ -102,42 +104,16 @@ pub(super) struct SessionState<R> {
     pub(super) first_outstanding: u64,
     /// The responses that the client may still need, by sequence number. They change with every command, and the window
     /// limits their number. So copying them once for each snapshot costs less than a persistent map.
-    pub(super) responses: BTreeMap<u64, Stored<R>>,
+    pub(super) responses: BTreeMap<u64, Option<Reply>>,
 }
 
-/// The response to a command that was applied.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct Stored<R> {
-    /// `None` if it was discarded.
-    pub(super) response: Option<R>,
-    /// Its size, if it is large.
-    large_bytes: Option<u64>,
-}
-
-/// The parts of a session's command that identify it.
-#[derive(Clone, Copy)]
-pub(super) struct CommandId {
-    pub(super) session: SessionId,
-    pub(super) sequence: u64,
-    pub(super) first_outstanding: u64,
-}
-
-/// What to do with a command.
-pub(super) enum Decision<R> {
-    /// The command has come for the first time. Apply it, and store the response with [`Table::keep`].
-    Apply,
-    /// The command was applied before. Answer with its first response.
-    Duplicate(R),
-    Refuse(SessionRefusal),
-}
-
-impl<R: StoredResponse> Table<R> {
-    pub(super) fn new() -> Self {
-        Self::of(Contents { time: LogTime::default(), sessions: OpenSessions::new_sync() })
+impl SessionTable {
+    pub(crate) fn new() -> Self {
+        Self::of(StoredSessions::default())
     }
 
-    pub(super) fn of(contents: Contents<R>) -> Self {
-        let Contents { time, sessions } = contents;
+    pub(crate) fn of(contents: StoredSessions) -> Self {
+        let StoredSessions { time, sessions } = contents;
         let ends = sessions.iter().map(|(id, state)| (state.end_ms(), *id)).collect();
         let last_uses = sessions.iter().map(|(id, state)| (state.used, *id)).collect();
         let mut sizes = ResponseSizes::default();
@@ -149,11 +125,59 @@ impl<R: StoredResponse> Table<R> {
     }
 
     /// Returns a copy of the current contents. This takes the same time for any size of the table.
-    pub(super) fn contents(&self) -> Contents<R> {
-        Contents { time: self.time, sessions: self.sessions.clone() }
+    pub(crate) fn contents(&self) -> StoredSessions {
+        StoredSessions { time: self.time, sessions: self.sessions.clone() }
     }
 
-    pub(super) fn usage(&self) -> SessionUsage {
+    /// Lowers the limits for a test. All replicas must have the same ones.
+    pub(crate) const fn set_limits(&mut self, (sessions, response_bytes): (usize, u64)) {
+        self.limits = Limits { sessions, response_bytes };
+    }
+
+    /// Replaces the sessions and the time.
+    pub(crate) fn restore(&mut self, contents: StoredSessions) {
+        *self = Self { limits: self.limits, ..Self::of(contents) };
+    }
+
+    /// Handles the command at `index` of the log, after [its time](Self::advance_time). Calls `apply` if it has a command for the
+    /// state that has not come before.
+    pub(crate) fn apply<E>(
+        &mut self,
+        index: LogIndex,
+        command: &SessionCommand,
+        apply: impl FnOnce(&Bytes) -> Result<Reply, E>,
+    ) -> Result<SessionResponse, E> {
+        Ok(match *command {
+            SessionCommand::Plain(ref command) => SessionResponse::Applied(apply(command)?),
+            SessionCommand::Open { nonce, options } => {
+                SessionResponse::Opened(self.open(index, nonce, options))
+            }
+            SessionCommand::Apply { session, sequence, first_outstanding, ref command } => {
+                match self.touch(session, index, first_outstanding).and_then(|state| state.stored(sequence)) {
+                    Ok(Some(reply)) => SessionResponse::Applied(reply),
+                    Ok(None) => {
+                        let reply = apply(command)?;
+                        let is_new = self.store(session, sequence, Some(reply.clone()));
+                        assert!(is_new, "{session}: command {sequence} was applied twice");
+                        self.evict();
+                        SessionResponse::Applied(reply)
+                    }
+                    Err(refusal) => SessionResponse::Refused(refusal),
+                }
+            }
+            SessionCommand::KeepAlive(session) => self
+                .touch(session, index, 0)
+                .map_or_else(SessionResponse::Refused, |_| SessionResponse::KeptAlive),
+            SessionCommand::Close(session) => {
+                // Closing a session that has ended already also counts as success.
+                self.close(session);
+                SessionResponse::Closed
+            }
+            SessionCommand::PassTime => SessionResponse::Done,
+        })
+    }
+
+    pub(crate) fn usage(&self) -> SessionUsage {
         SessionUsage {
             sessions: self.sessions.size() as u64,
             response_bytes: self.sizes.bytes(),
@@ -181,7 +205,7 @@ impl<R: StoredResponse> Table<R> {
 
     /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed. Returns
     /// how much time has passed, in milliseconds.
-    pub(super) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
+    pub(crate) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
         let passed_ms = timestamp.ms_since(self.time.last);
         if passed_ms == 0 {
             return 0;
@@ -196,7 +220,7 @@ impl<R: StoredResponse> Table<R> {
     }
 
     /// Opens a session at `index`. If there is no room for it, another one ends.
-    pub(super) fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
+    fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
         let id = SessionId { index, nonce };
         let state = SessionState {
             timeout_ms: milliseconds(options.timeout),
@@ -214,7 +238,7 @@ impl<R: StoredResponse> Table<R> {
     }
 
     /// Ends a session. Returns whether it was open.
-    pub(super) fn close(&mut self, id: SessionId) -> bool {
+    fn close(&mut self, id: SessionId) -> bool {
         let Some(state) = self.sessions.get(&id) else { return false };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
         assert!(was_to_end, "{id} has no end");
@@ -224,18 +248,13 @@ impl<R: StoredResponse> Table<R> {
         self.sessions.remove_mut(&id)
     }
 
-    /// Notes a command of a session at `index`.
-    pub(super) fn keep_alive(&mut self, id: SessionId, index: LogIndex) -> Result<(), SessionRefusal> {
-        self.touch(id, index, 0).map(drop)
-    }
-
     /// Notes a command of a session at `index`, which acknowledges the responses below `first_outstanding`.
     fn touch(
         &mut self,
         id: SessionId,
         index: LogIndex,
         first_outstanding: u64,
-    ) -> Result<&SessionState<R>, SessionRefusal> {
+    ) -> Result<&SessionState, SessionRefusal> {
         let state = self.sessions.get_mut(&id).ok_or(SessionRefusal::Expired)?;
         self.last_uses.remove(&(state.used, id));
         state.used = index;
@@ -250,46 +269,19 @@ impl<R: StoredResponse> Table<R> {
         Ok(state)
     }
 
-    /// Decides what to do with a session's command at `index`.
-    pub(super) fn decide(&mut self, index: LogIndex, command: CommandId) -> Decision<R> {
-        let state = match self.touch(command.session, index, command.first_outstanding) {
-            Ok(state) => state,
-            Err(refusal) => return Decision::Refuse(refusal),
-        };
-        // Check this before the responses. The responses below the first outstanding number were forgotten, so their
-        // commands would look new.
-        if command.sequence < state.first_outstanding {
-            return Decision::Refuse(SessionRefusal::Acknowledged);
-        }
-        if let Some(response) = state.responses.get(&command.sequence) {
-            return response.repeat();
-        }
-        if command.sequence - state.first_outstanding >= state.window {
-            return Decision::Refuse(SessionRefusal::WindowFull);
-        }
-        Decision::Apply
-    }
-
-    /// Stores the response to a command that had [to be applied](Decision::Apply).
-    pub(super) fn keep(&mut self, command: CommandId, response: R) {
-        let is_new = self.store(command.session, command.sequence, Some(response));
-        assert!(is_new, "{}: command {} was applied twice", command.session, command.sequence);
-        self.evict();
-    }
-
     /// Stores the response to a command of a session, or discards it. Returns whether the command had no record yet.
-    fn store(&mut self, id: SessionId, sequence: u64, response: Option<R>) -> bool {
+    fn store(&mut self, id: SessionId, sequence: u64, response: Option<Reply>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
         let old = state.responses.remove(&sequence);
         old.iter().for_each(|old| self.sizes.remove(id, sequence, old));
-        let response = Stored::new(response);
+
         self.sizes.add(id, sequence, &response);
         state.responses.insert(sequence, response);
         old.is_none()
     }
 
     /// Replaces the response that was just stored for `command`.
-    pub(super) fn replace_response(&mut self, command: &SessionCommand, response: R) {
+    pub(crate) fn replace_response(&mut self, command: &SessionCommand, response: Reply) {
         if let SessionCommand::Apply { session, sequence, .. } = command {
             self.store(*session, *sequence, Some(response));
         }
@@ -297,7 +289,24 @@ impl<R: StoredResponse> Table<R> {
     }
 }
 
-impl<R: StoredResponse> SessionState<R> {
+/// Returns the size of a response that needs more room than its record.
+
+fn large_bytes(response: &Option<Reply>) -> Option<u64> {
+    response.as_ref().map(Reply::size).filter(|size| *size > SMALL_RESPONSE_BYTES).map(|size| size as u64)
+}
+
+impl SessionState {
+    /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
+    fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRefusal> {
+        match self.responses.get(&sequence) {
+            // The responses below the first outstanding number were forgotten, so their commands would look new.
+            _ if sequence < self.first_outstanding => Err(SessionRefusal::Acknowledged),
+            Some(response) => response.clone().map(Some).ok_or(SessionRefusal::ResponseDiscarded),
+            None if sequence - self.first_outstanding >= self.window => Err(SessionRefusal::WindowFull),
+            None => Ok(None),
+        }
+    }
+
     /// Returns the log's time after which the session ends.
     pub(super) fn end_ms(&self) -> u64 {
         self.used_ms.saturating_add(self.timeout_ms)
@@ -318,34 +327,22 @@ impl<R: StoredResponse> SessionState<R> {
     }
 }
 
-impl<R: StoredResponse> Stored<R> {
-    pub(super) fn new(response: Option<R>) -> Self {
-        let size = response.as_ref().map_or(0, R::size);
-        Self { response, large_bytes: (size > SMALL_RESPONSE_BYTES).then_some(size as u64) }
-    }
-
-    /// Returns the answer to a command that has come again.
-    fn repeat(&self) -> Decision<R> {
-        self.response.clone().map_or(Decision::Refuse(SessionRefusal::ResponseDiscarded), Decision::Duplicate)
-    }
-}
-
 impl ResponseSizes {
     const fn bytes(&self) -> u64 {
         self.record_bytes + self.large_bytes
     }
 
-    fn add<R>(&mut self, id: SessionId, sequence: u64, response: &Stored<R>) {
+    fn add(&mut self, id: SessionId, sequence: u64, response: &Option<Reply>) {
         self.record_bytes += RECORD_BYTES;
-        if let Some(bytes) = response.large_bytes {
+        if let Some(bytes) = large_bytes(response) {
             self.large.insert((Reverse(bytes), id, sequence));
             self.large_bytes += bytes;
         }
     }
 
-    fn remove<R>(&mut self, id: SessionId, sequence: u64, response: &Stored<R>) {
+    fn remove(&mut self, id: SessionId, sequence: u64, response: &Option<Reply>) {
         self.record_bytes -= RECORD_BYTES;
-        if let Some(bytes) = response.large_bytes {
+        if let Some(bytes) = large_bytes(response) {
             let was_counted = self.large.remove(&(Reverse(bytes), id, sequence));
             assert!(was_counted, "{id}: the response to command {sequence} was not counted");
             self.large_bytes -= bytes;
@@ -359,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
-        let mut table = Table::<u64>::new();
+        let mut table = SessionTable::<u64>::new();
         let ids: Vec<_> =
             (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
         let begun = table.contents().sessions;

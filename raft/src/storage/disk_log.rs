@@ -91,7 +91,7 @@ impl DiskLog {
     }
 
     /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
-    /// A program with only one group uses [`GroupId::MAIN`].
+    /// A program with only one group uses [`GroupId::DEFAULT`].
     ///
     /// `initial` is the membership with which the group was created, and all of these first members must be given the same
     /// one. A node that joins later passes `Membership::default()`, and [learns the members from the log](crate::RawNode::new).
@@ -166,15 +166,15 @@ impl DiskLog {
     ///
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns
-    /// [`StorageError::Io`] if the group is in use, so drop its [`DiskStorage`] first. The main group cannot be
+    /// [`StorageError::Io`] if the group is in use, so drop its [`DiskStorage`] first. [`GroupId::DEFAULT`] cannot be
     /// removed. To remove it, delete the log's directory.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group);
         let held_replica = held.and_then(|log| log.state.read().mark.replica);
         let refusal = match held {
-            _ if group == GroupId::MAIN => {
-                "the main group cannot be removed separately: remove the log's directory \
+            _ if group == GroupId::DEFAULT => {
+                "group 0 cannot be removed separately: remove the log's directory \
                 instead"
             }
             Some(log) if log.is_open() => "this group is in use: stop its node before you remove it",

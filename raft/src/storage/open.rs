@@ -197,17 +197,17 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
 fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
     let path = directory.display();
     let count = groups.iter().count();
-    let main = groups.get(GroupId::MAIN).map(|log| {
+    let main = groups.get(GroupId::DEFAULT).map(|log| {
         let state = log.state.read();
         (state.hard_state, state.base().index.next(), state.last_id())
     });
     match main {
         None if count == 0 => debug!(logger, "created a log in {path}"),
-        None => info!(logger, "opened the log in {path}, which contains {count} groups"),
-        Some((hard_state, first, last)) => {
+        Some((hard_state, first, last)) if count == 1 => {
             info!(logger, "opened the log in {path}, which ends with entry {last}"; "first" => %first,
-                "term" => %hard_state.term, "commit" => %hard_state.commit, "groups" => count);
+                "term" => %hard_state.term, "commit" => %hard_state.commit);
         }
+        _ => info!(logger, "opened the log in {path}, which contains {count} groups"),
     }
 }
 

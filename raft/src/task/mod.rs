@@ -88,3 +88,14 @@ fn thread_waker() -> Waker {
 
     Waker::from(Arc::new(Unpark(thread::current())))
 }
+
+/// Polls all futures together, and returns their results in the order in which they have ended.
+pub(crate) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut results = Vec::new();
+    any(futures, |result| {
+        results.push(result);
+        false
+    })
+    .await;
+    results
+}

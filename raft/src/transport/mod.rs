@@ -44,7 +44,7 @@ pub trait Transport: Send {
     ///
     /// Nodes of other groups may quiesce, if their [`Host`](crate::runtime::Host) monitors the other servers.
     fn group(&self) -> GroupId {
-        GroupId::MAIN
+        GroupId::DEFAULT
     }
 
     /// Returns whether the transport knows that a node with this id has voted or replicated entries before. Such a node

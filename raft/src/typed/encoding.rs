@@ -83,13 +83,6 @@ pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(
     Ok(bytes)
 }
 
-/// Appends the [encoded](encode) `value` to `out`. After an error, `out` may end with a part of it.
-pub(crate) fn append<T: Serialize + DeserializeOwned>(
-    value: &T,
-    out: &mut Vec<u8>,
-) -> Result<(), EncodingError> {
-    append_within::<T>(value, out, usize::MAX)
-}
 
 fn append_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,

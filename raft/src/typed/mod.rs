@@ -43,7 +43,7 @@
 //! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
 //! let (_add, take) = (propose(Command::Add("paint the fence".into()))?, propose(Command::Take)?);
 //! let reply = take.wait(Duration::from_secs(10))?.applied().ok_or("no leader")?;
-//! assert_eq!(reply.0.as_deref(), Some("paint the fence"));
+//! assert_eq!(reply.as_deref(), Some("paint the fence"));
 //! # Ok(())
 //! # }
 //! ```
@@ -122,12 +122,11 @@ pub use encoding::{Digest, EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{decode_new_command, encode_to_vec, encode_within};
 pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
 pub use state::State;
-pub use state_machine::{Query, Stored, Typed};
+pub use state_machine::{Query, Typed};
 #[doc(hidden)]
 pub use {
-    on_disk::DurableMachine,
     place::{Place, States},
-    state::MachineOf,
+    state::{Database, UserState},
 };
 
 /// A state that is replicated to all nodes of a cluster: see [the module](self).

@@ -14,12 +14,12 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::{
-    machine::DurableMachine,
-    snapshot::{DatabaseSnapshot, SnapshotFile},
+use self::machine::OnDiskAdapter;
+pub use self::snapshot::{DatabaseSnapshot, SnapshotFile};
+use super::{
+    Digest, Place,
+    state::{State, UserState},
 };
-use super::Digest;
-use super::state::State;
 use crate::{runtime::wait_for_descriptor, state_machine::Commit};
 
 /// Any error of a database. The operator `?` converts other errors into it.
@@ -266,7 +266,7 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
     type Command = D::Command;
     type Reply = D::Reply;
     type View = D::View;
-    type Machine = DurableMachine<D>;
+    const IS_ON_DISK: bool = true;
     const VERSION: u32 = D::VERSION;
 
     fn introduced_in(command: &D::Command) -> u32 {
@@ -279,6 +279,10 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
 
     fn digest(view: &D::View) -> Result<Option<Digest>, DatabaseError> {
         D::digest(view)
+    }
+
+    fn open_in(self, place: Place) -> Result<Box<dyn UserState>, DatabaseError> {
+        Ok(Box::new(OnDiskAdapter::open(self, place)?))
     }
 }
 

@@ -117,6 +117,14 @@ impl Place {
         wait_for_descriptor(|| files.sync_directory(&self.states.path))
     }
 
+    /// Has the next [`enter`](Self::enter) empty the directory, if there is one.
+    pub(crate) fn discard(&self) -> io::Result<()> {
+        match self.states.files.list(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            _ => atomic_file::write(&*self.states.files, &self.unfinished, &[]),
+        }
+    }
+
     /// Marks the state in the directory as complete.
     pub(super) fn finish(&self) -> io::Result<()> {
         self.states.files.remove(&self.unfinished)?;

@@ -1,15 +1,26 @@
 //! The trait of all states that a server can replicate, in memory or on disk.
 
+use std::{
+    any::Any,
+    io::Read,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     DatabaseError, Replicated,
-    encoding::{Digest, EncodingError, decode, encode_within},
+    encoding::{Digest, EncodingError, decode, encode_to_vec, encode_within},
     place::Place,
-    state_machine::{Query, Stored, Typed},
+    state_machine::Typed,
 };
-use crate::state_machine::{StateError, StateMachine};
+use crate::{
+    consensus::SnapshotWriter,
+    sessions::Reply,
+    state_machine::{Commit, RestoreError},
+};
 
 /// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
 /// a [`Replicated`] type, or [`OnDisk`](super::OnDisk).
@@ -28,9 +39,9 @@ pub trait State: Clone + Send + 'static {
     /// The type that closures read: the [`Replicated`] type itself, or the
     /// [view](super::OnDiskStateMachine::View) of a state on disk.
     type View: Send + 'static;
-    /// The state machine that contains the state.
+    /// Whether the state is in a database.
     #[doc(hidden)]
-    type Machine: MachineOf<Self>;
+    const IS_ON_DISK: bool;
     /// The latest version of the state that this program knows: see [`Replicated::VERSION`].
     const VERSION: u32;
 
@@ -48,49 +59,97 @@ pub trait State: Clone + Send + 'static {
     /// # Errors
     /// If the database of a state on disk has failed.
     fn digest(view: &Self::View) -> Result<Option<Digest>, DatabaseError>;
+
+    /// Opens the state for a replica. Only a state on disk uses `place`.
+    #[doc(hidden)]
+    fn open_in(self, place: Place) -> Result<Box<dyn UserState>, DatabaseError>;
+
+    /// Encodes the whole state, for a server that has no replica and wants to read it.
+    #[doc(hidden)]
+    fn encode_view(_view: &Self::View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
+        Err(EncodingError::StaysOnDisk)
+    }
+
+    /// Decodes a state that another server has encoded.
+    #[doc(hidden)]
+    fn decode_view(_bytes: &[u8]) -> Result<Self::View, EncodingError> {
+        Err(EncodingError::StaysOnDisk)
+    }
 }
 
-/// The state machine that contains a [`State`].
+/// A state with its types erased, as a replica calls it. Commands and replies are bytes here. The methods are those of
+/// [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
 #[doc(hidden)]
-pub trait MachineOf<R: State>:
-    Sized + StateMachine<Response = Stored<R::Reply>, Query = Query<R::View>, Answer = ()>
-{
-    /// Whether the state is in a database.
-    const IS_ON_DISK: bool;
+pub trait UserState: Send {
+    /// Fails with [`UnknownCommand`](crate::UnknownCommand) if the command cannot be decoded.
+    fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError>;
 
-    /// Creates the state machine with `state`, which must be the same on all nodes. A durable state is stored in
-    /// `place`.
-    fn begin(state: R, place: Place) -> Result<Self, StateError>;
+    fn advance_time(&mut self, _passed: Duration) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    fn begin_epoch(&mut self, _epoch: u64) {}
+
+    fn begin_version(&mut self, _version: u32) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    /// Returns the state itself, if it is in memory.
+    fn borrow_view(&self) -> Option<&dyn Any> {
+        None
+    }
 
     /// Returns a view that another thread can read while further commands are applied. A state in memory is cloned. A
     /// state on disk shows its last commit.
-    fn view(&self) -> Result<R::View, DatabaseError>;
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
 
-    /// Returns the state itself, if it is in memory.
-    fn borrow_view(&self) -> Option<&R::View>;
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter;
 
-    /// See [`Replicated::begin_epoch`].
-    fn begin_epoch(&mut self, epoch: u64);
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
 
-    /// Switches to a new version of the state: see [`Replicated::begin_version`].
-    fn begin_version(&mut self, version: u32) -> Result<(), StateError>;
+    /// Returns the database of a state on disk.
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        None
+    }
+}
 
-    /// Drops the state, which may be half changed, and begins again with `state`. A durable state is opened again, and is
-    /// then that of its last commit.
-    fn reset(&mut self, state: R) -> Result<(), StateError>;
+/// What only a state on disk does. Each commit stores a record of the library together with the changes.
+#[doc(hidden)]
+pub trait Database {
+    /// Returns whether each command needs a transaction of its own.
+    fn commits_each(&self) -> bool;
 
-    /// Encodes the whole state, for a server that has no replica and wants to read it.
-    fn encode_view(view: &R::View, max_bytes: usize) -> Result<Bytes, EncodingError>;
+    /// Returns whether the record of the next commit replaces all earlier ones. Otherwise it is stored in addition.
+    fn replaces_records(&self) -> bool;
 
-    /// Decodes a state that another server has encoded.
-    fn decode_view(bytes: &[u8]) -> Result<R::View, EncodingError>;
+    /// Returns the records of the commits in their order. The state is that of the last one.
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError>;
+
+    /// Commits the changes. A crash may undo the commits since the last [`sync`](Self::sync).
+    fn commit(&mut self, record: &[u8]) -> Result<Commit<Reply>, DatabaseError>;
+
+    fn sync(&mut self) -> Result<(), DatabaseError>;
+}
+
+/// Encodes the reply of a state. The command cannot be undone, so a failure is only reported to its caller.
+pub(super) fn encode_reply<T: Serialize + DeserializeOwned>(reply: T) -> Reply {
+    match catch_unwind(AssertUnwindSafe(|| encode_to_vec::<T>(reply))) {
+        // Sessions store it, so give the spare capacity back.
+        Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
+        Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
+        Err(_) => Reply::NotEncoded("its serde implementation has panicked".to_owned()),
+    }
 }
 
 impl<R: Replicated> State for R {
     type Command = R::Command;
     type Reply = R::Reply;
     type View = R;
-    type Machine = Typed<R>;
+    const IS_ON_DISK: bool = false;
     const VERSION: u32 = R::VERSION;
 
     fn introduced_in(command: &R::Command) -> u32 {
@@ -104,36 +163,9 @@ impl<R: Replicated> State for R {
     fn digest(view: &R) -> Result<Option<Digest>, DatabaseError> {
         Ok(Replicated::digest(view))
     }
-}
 
-impl<R: Replicated> MachineOf<R> for Typed<R> {
-    const IS_ON_DISK: bool = false;
-
-    /// The state is in memory, so it does not use the directory.
-    fn begin(state: R, _place: Place) -> Result<Self, StateError> {
-        Ok(Self::new(state))
-    }
-
-    fn view(&self) -> Result<R, DatabaseError> {
-        Ok(self.state().clone())
-    }
-
-    fn borrow_view(&self) -> Option<&R> {
-        Some(self.state())
-    }
-
-    fn begin_epoch(&mut self, epoch: u64) {
-        self.begin_epoch(epoch);
-    }
-
-    fn begin_version(&mut self, version: u32) -> Result<(), StateError> {
-        self.begin_version(version);
-        Ok(())
-    }
-
-    fn reset(&mut self, state: R) -> Result<(), StateError> {
-        *self = Self::new(state);
-        Ok(())
+    fn open_in(self, _place: Place) -> Result<Box<dyn UserState>, DatabaseError> {
+        Ok(Box::new(Typed::new(self)))
     }
 
     fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {

@@ -1,25 +1,23 @@
 //! The state machine that contains a replicated type.
 
 use std::{
-    any::type_name,
+    any::{Any, type_name},
     io::{self, Read},
     time::Duration,
 };
 
 use bytes::Bytes;
-use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Replicated,
-    encoding::{
-        EncodingError, append, decode, decode_command, decode_new_command, read, write, write_verified,
-    },
+    DatabaseError, Replicated,
+    encoding::{EncodingError, decode_command, decode_new_command, read, write, write_verified},
+    state::{UserState, encode_reply},
 };
 use crate::{
     consensus::{LogIndex, SnapshotWriter},
     runtime::call,
-    sessions::StoredResponse,
-    state_machine::{ApplyError, RestoreError, StateError, StateMachine, UnknownCommand, response_of},
+    sessions::Reply,
+    state_machine::{RestoreError, StateMachine, UnknownCommand},
 };
 
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
@@ -27,10 +25,6 @@ use crate::{
 pub struct Typed<R> {
     state: R,
 }
-
-/// A reply of [`Replicated::apply`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stored<T>(pub T);
 
 /// A closure that reads the state on the state machine's thread.
 ///
@@ -67,42 +61,27 @@ impl<R: Replicated> Typed<R> {
     pub fn state(&self) -> &R {
         &self.state
     }
-
-    pub(super) fn begin_epoch(&mut self, epoch: u64) {
-        self.state.begin_epoch(epoch);
-    }
-
-    pub(super) fn begin_version(&mut self, version: u32) {
-        self.state.begin_version(version);
-    }
 }
 
 impl<R: Replicated> StateMachine for Typed<R> {
-    type Response = Stored<R::Reply>;
+    type Response = R::Reply;
     type Query = Query<R>;
     /// The closure of the query passes on its result itself.
     type Answer = ();
 
+    /// Nodes do not call this, but `try_apply`.
+    #[expect(clippy::panic, reason = "`apply` has no other way to say that it cannot")]
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response {
-        response_of(self.try_apply(index, command))
+        self.try_apply(index, command).unwrap_or_else(|error| panic!("{error}"))
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
         decode_new_command::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
     }
 
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
+    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
         let command = decode_command(command).map_err(UnknownCommand::new)?;
-        Ok(Stored(self.state.apply(command)))
-    }
-
-    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state.advance_time(passed);
-        Ok(())
-    }
-
-    fn next_deadline(&self) -> Option<Duration> {
-        self.state.next_deadline()
+        Ok(self.state.apply(command))
     }
 
     fn query(&self, query: Query<R>) {
@@ -129,17 +108,42 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 }
 
-impl<T> StoredResponse for Stored<T>
-where
-    T: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
-{
-    fn encode(&self, out: &mut Vec<u8>) {
-        // This panic ends only the snapshot that is being written. The node continues without it, and keeps its log.
-        // Servers do not call this method: they store the error instead of the reply.
-        assert_eq!(append(&self.0, out), Ok(()), "a reply cannot be encoded");
+impl<R: Replicated> UserState for Typed<R> {
+    fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
+        Ok(encode_reply(self.state.apply(decode_command(command).map_err(UnknownCommand::new)?)))
     }
 
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
-        decode(&bytes).map(Self).map_err(RestoreError::new)
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.state.advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state.next_deadline()
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.state.begin_epoch(epoch);
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.state.begin_version(version);
+        Ok(())
+    }
+
+    fn borrow_view(&self) -> Option<&dyn Any> {
+        Some(&self.state)
+    }
+
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        Ok(Box::new(self.state.clone()))
+    }
+
+    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+        StateMachine::snapshot(self)
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        StateMachine::restore(self, snapshot)
     }
 }

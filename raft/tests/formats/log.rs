@@ -21,7 +21,7 @@ fn initial_members() -> Membership {
 }
 
 fn open(directory: &Path) -> DiskStorage {
-    open_log(directory).group(GroupId::MAIN, NodeId(1), initial_members()).unwrap()
+    open_log(directory).group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap()
 }
 
 fn open_log(directory: &Path) -> DiskLog {
@@ -149,7 +149,7 @@ fn groups_begin_in_logs_of_every_version() {
         copy(&files::path(name), directory.path());
         for last in 1..=3 {
             let log = open_log(directory.path());
-            expect_log(&log.group(GroupId::MAIN, NodeId(1), initial_members()).unwrap());
+            expect_log(&log.group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap());
             let mut storage = log.group(GroupId(5), NodeId(1), initial_members()).unwrap();
             assert_eq!(storage.reader().last_index().unwrap(), LogIndex(last - 1), "{name}");
             storage.write(&ready(entries(1, last, last), hard_state(1, last))).unwrap();

@@ -160,7 +160,7 @@ impl Program {
         let logger = self.context.logger(format!("m{}", id.0));
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
-        let storage = DiskLog::open("/log", options, logger.clone())?.group(GroupId::MAIN, id, members)?;
+        let storage = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
         let config = plan.nodes.config(id, self.world.lock().random.number());
         let node =
             Node::start(config, plan.nodes.options(), Ledger::default(), storage, self.clone(), logger)?;

@@ -32,7 +32,7 @@ fn log_on_disk_conforms() {
     check_durable(|place, initial_members| {
         let logger = Logger::root(Discard, o!());
         let log = DiskLog::open(format!("/{place}"), options.clone(), logger).unwrap();
-        let mut storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
+        let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
         // A new group becomes durable with its first write.
         storage.sync().unwrap();
         storage

@@ -69,7 +69,7 @@ impl Cluster {
                 DiskOptions { segment_bytes, file_system, ..DiskOptions::default() },
                 logger.clone(),
             );
-            let storage = log.unwrap().group(GroupId::MAIN, node, Membership::of_voters(voters)).unwrap();
+            let storage = log.unwrap().group(GroupId::DEFAULT, node, Membership::of_voters(voters)).unwrap();
             let options = Options { tick: Duration::from_millis(10), ..Options::default() };
             let (config, transport) = (Config::new(node, node.0), network.transport(node));
             let started = Node::start(config, options, Count(0), storage, transport, logger.clone()).unwrap();

@@ -58,7 +58,7 @@ pub(crate) fn options(files: &SimulatedFileSystem) -> DiskOptions {
 /// Opens the log on this disk.
 pub(crate) fn open(files: &SimulatedFileSystem) -> Result<DiskStorage, OpenError> {
     let logger = Logger::root(Discard, o!());
-    DiskLog::open(DIRECTORY, options(files), logger)?.group(GroupId::MAIN, NodeId(1), initial_members())
+    DiskLog::open(DIRECTORY, options(files), logger)?.group(GroupId::DEFAULT, NodeId(1), initial_members())
 }
 
 /// Saves a snapshot, written in pieces.

@@ -26,7 +26,7 @@ fn open(directory: &Path) -> Result<DiskStorage, OpenError> {
     };
     let initial_members = Membership::of_voters((1..=3).map(NodeId));
     DiskLog::open(directory, options, Logger::root(Discard, o!()))?.group(
-        GroupId::MAIN,
+        GroupId::DEFAULT,
         NodeId(1),
         initial_members,
     )

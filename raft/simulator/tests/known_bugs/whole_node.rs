@@ -139,7 +139,7 @@ impl WholeNode {
             },
             Logger::root(Discard, o!()),
         );
-        let storage = log.unwrap().group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
+        let storage = log.unwrap().group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
         self.start_on(storage, texts)
     }
 

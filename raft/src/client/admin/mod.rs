@@ -9,11 +9,13 @@ mod verify;
 
 use std::{fmt, path::Path, sync::Arc, time::Duration};
 
-pub(crate) use self::backup::Download;
-pub(crate) use self::comparer::{Comparer, Contact};
-pub(crate) use self::health::{Impairment, Reports};
 pub(super) use self::remote::RemoteAdmin;
-pub(crate) use self::reports::report_in;
+pub(crate) use self::{
+    backup::Download,
+    comparer::{Comparer, Contact},
+    health::{Impairment, Reports},
+    reports::report_in,
+};
 pub use self::{health::Health, reports::ServerStatus};
 use super::{
     builder::ConnectionBuilder,
@@ -164,23 +166,13 @@ impl Admin {
 
     /// Skips the command at `index` of the log, at which all replicas of a group have [failed](crate::guide::failures).
     /// `group` is the name of the group, or `None` for the main group. The decision is permanent: the command never takes effect,
-    /// even with a corrected program. The replicas continue without a restart.
+    /// even with a corrected program. Each server restarts its replica, which then applies the log without the command.
     ///
-    /// If `advance_time` or `begin_version` has failed at `index`, that call is skipped instead, and the method is suspended until
-    /// you [`resume`](Self::resume) it.
-    ///
-    /// Every replica must first confirm that it has failed at exactly this index. The operation is refused if a replica has applied
-    /// the entry, or does not answer. To go on without servers that do not answer, name their addresses or ids (`n3`) in
-    /// `without`. If such a server has applied the command, it is rebuilt when it returns, and **the replies that it has given since
-    /// that command are void**. A majority of the replicas is needed in any case.
-    pub fn skip(&self, group: Option<&str>, index: u64, without: &[&str]) -> Operation {
-        self.operations.skip(target(group), index, without)
-    }
-
-    /// Lets time pass and new versions begin in a group again, after [`skip`](Self::skip) has suspended `advance_time` or
-    /// `begin_version`. `group` is the name of the group, or `None` for the main group.
-    pub fn resume(&self, group: Option<&str>) -> Operation {
-        self.operations.resume(target(group))
+    /// Every replica must first confirm that it has not applied the command. The operation is refused if one has, or does not answer.
+    /// [Remove](Self::remove) a server first that is lost for good. Only commands can be skipped: a failure of `advance_time` or
+    /// `begin_version` needs a corrected program.
+    pub fn skip(&self, group: Option<&str>, index: u64) -> Operation {
+        self.operations.skip(target(group), index)
     }
 
     /// Transfers the leadership of groups until all servers lead about the same number: see

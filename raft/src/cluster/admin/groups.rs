@@ -14,7 +14,7 @@ use crate::{
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
-    metadata::{GroupChange, GroupReply, SystemCommand, SystemReply},
+    metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
     protocol::{GroupRequest, Response},
     replica::Replica,
     runtime::{Outcome, Refusal, RefusalReason},
@@ -27,7 +27,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 impl Cluster {
     /// Removes a group and its state.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), OperationError> {
-        self.commit_one(SystemCommand::Groups(GroupChange::Remove(group)))?;
+        self.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
         // The other servers stop their replicas when they apply the change. On this server, the group must not serve any
         // request after this method has returned.
         self.reconcile_replica(group).or_else(|error| refused(error.to_string()))
@@ -41,14 +41,14 @@ impl Cluster {
         new: u64,
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
-        if group == GroupId::MAIN {
+        if group <= GroupId::MAIN {
             return refused("the main group has a replica on every server: replace the server instead");
         }
         let placement = || self.context.metadata.read().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
         block_on(self.check_version(group, &members, NodeId(new))).map_err(OperationError::Refused)?;
-        if let SystemReply::Groups(reply) =
-            self.commit_one(SystemCommand::Groups(GroupChange::Replace { group, old, new }))?
+        if let MetadataReply::Groups(reply) =
+            self.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?
         {
             self.check_reply(reply)?;
         }
@@ -163,7 +163,7 @@ impl Cluster {
         let statuses = self.reports_within(RESPONSE_TIMEOUT);
         let reports = Reports::new(statuses.iter().flat_map(|server| &server.report));
         let (mut groups, mut is_complete) = (Vec::new(), true);
-        for (group, placement) in self.context.metadata.read().groups.groups() {
+        for (group, placement) in self.context.metadata.read().groups.named() {
             let mut servers = Vec::new();
             for server in placement.members.iter().map(|member| server_of(*member).0) {
                 match reports.impairment(server, &placement.name) {

@@ -21,7 +21,7 @@ use crate::{
     client::{AdminBackend, Obstacle, OperationError, refused},
     consensus::NodeId,
     group::GroupId,
-    metadata::{Placement, SystemCommand, SystemReply},
+    metadata::{MetadataCommand, MetadataReply, Placement},
     protocol::AdminRequest,
 };
 
@@ -40,11 +40,8 @@ impl AdminBackend for Cluster {
     }
 
     fn execute(&self, id: u64, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
-        // A server that was started a moment ago has not applied the end of its log yet. A rebuild must not wait for
-        // that, because it may be what the main group's replica needs to continue.
-        if !matches!(request, AdminRequest::Rebuild { .. }) {
-            self.refresh_within(OPERATION_TIMEOUT)?;
-        }
+        // A server that was started a moment ago has not applied the end of its log yet.
+        self.refresh_within(OPERATION_TIMEOUT)?;
         match request {
             AdminRequest::Promote(node) => self.promote(NodeId(node), obstacle),
             AdminRequest::Demote(node) => self.demote(NodeId(node), obstacle),
@@ -55,8 +52,7 @@ impl AdminBackend for Cluster {
             AdminRequest::TransferLeader { group, to } => self.transfer(group, NodeId(to), obstacle),
             AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
             AdminRequest::RemoveGroup(group) => self.remove_group(group),
-            AdminRequest::Skip { group, index, without } => self.skip(group, index, &without, obstacle),
-            AdminRequest::Resume(group) => self.resume(group, obstacle),
+            AdminRequest::Skip { group, index } => self.skip(group, index, obstacle),
             AdminRequest::BalanceLeaders => self.balance_leaders(),
             AdminRequest::Rebuild { group, server, from } => {
                 self.rebuild(id, group, NodeId(server), NodeId(from), obstacle)
@@ -101,7 +97,7 @@ impl Cluster {
             end => Some(end.map(drop)),
         };
         match self.retry(OPERATION_TIMEOUT, attempt) {
-            Err(OperationError::Aborted) if self.main.node.stop_reason().is_none() => refused(format!(
+            Err(OperationError::Aborted) if self.stop_reason().is_none() => refused(format!(
                 "the operation takes too long, but the cluster continues it: {}",
                 obstacle.get()
             )),
@@ -110,7 +106,7 @@ impl Cluster {
     }
 
     /// Commits one command, and returns its reply.
-    fn commit_one(&self, command: SystemCommand) -> Result<SystemReply, OperationError> {
+    fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, OperationError> {
         self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(OperationError::Aborted)
     }
 }

@@ -8,8 +8,8 @@ use crate::{
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
-    group::server_of,
-    metadata::{ClusterMetadata, SystemCommand},
+    group::{METADATA_NAME, describe_group, server_of},
+    metadata::{ClusterMetadata, MetadataCommand},
 };
 
 /// How long an operation waits for a server that is not healthy, but may only be starting.
@@ -44,7 +44,9 @@ impl Cluster {
         let begin = Instant::now();
         self.retry(OPERATION_TIMEOUT, |_| {
             let (is_last, servers) = (begin.elapsed() >= GRACE_PERIOD, self.reports_within(PROBE_TIMEOUT));
-            match check(&Reports::new(servers.iter().flat_map(|server| &server.report))) {
+            match check(
+                &Reports::new(servers.iter().flat_map(|server| &server.report)).accepting_failed_groups(),
+            ) {
                 Ok(value) => Some(Ok(value)),
                 Err(Objection { reason, is_final }) if is_final || is_last => Some(refused(reason)),
                 Err(Objection { reason, .. }) => {
@@ -73,7 +75,7 @@ pub(super) fn check_removal(
     reports: &Reports<'_>,
     node: NodeId,
     before: &ClusterMetadata,
-    command: SystemCommand,
+    command: MetadataCommand,
 ) -> Result<(), Objection> {
     let mut after = before.clone();
     let (_, changed) = after.apply(command);
@@ -85,24 +87,26 @@ pub(super) fn check_removal(
         })
     };
     check_majority("the cluster", "", after.members.voters())?;
+    check_majority("the cluster", METADATA_NAME, after.members.voters())?;
     let placements =
         changed.into_iter().filter_map(|group| before.groups.group(group).zip(after.groups.group(group)));
     for (old, new) in placements.filter(|(old, new)| old.members != new.members) {
         let (name, servers) = (&new.name, new.members.iter().copied().map(server_of));
-        check_majority(&format!("the group {name}"), name, servers.clone().map(|server| server.0).collect())?;
+        check_majority(&describe_group(name), name, servers.clone().map(|server| server.0).collect())?;
         for server in servers.filter(|server| !old.has_voter_on(server.0)) {
             let consequence = format!(
-                "the replica of the group {name} on {node} would move to {server}, which is not healthy"
+                "the replica of {} on {node} would move to {server}, which is not healthy",
+                describe_group(name)
             );
-            // A server learns from the main group which replicas it must start.
-            check_healthy(reports, server, "", &consequence)?;
+            // A server learns from the metadata which replicas it must start.
+            check_healthy(reports, server, METADATA_NAME, &consequence)?;
             check_healthy(reports, server, name, &consequence)?;
         }
     }
     Ok(())
 }
 
-/// Objects if `old` has a healthy voter of a named group in which `new` is not healthy. A group that has failed on both servers
+/// Objects if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on both servers
 /// must not keep one from being replaced.
 pub(super) fn check_replacement(
     reports: &Reports<'_>,

@@ -1,24 +1,27 @@
 //! Rebuilds a replica whose state is wrong from a replica that the operator has chosen.
 //!
-//! The server with the wrong replica does the work. It needs no current metadata for that, because the wrong replica may be
-//! that of the main group. The runtime [explains](crate::runtime::driver::snapshot::rebuild) how the state is replaced.
+//! The server with the wrong replica stops it, stores a copy of the right state as its snapshot, as a [repair](crate::repair) does,
+//! and starts it again. The log and the membership stay as they are. If the copy fails, the replica continues with the state that it
+//! had.
+//!
+//! The entries that have caused the difference could cause another one if they were applied again. So the source of the copy also
+//! makes a snapshot, and both discard these entries.
 
-use std::{io::Write, time::Duration};
+use std::{io, time::Duration};
 
 use slog::info;
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    client::{Download, Obstacle, OperationError, refused},
+    client::{Obstacle, OperationError, refused},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
-    protocol::{AdminRequest, Batch, GroupRequest, Request, Response},
+    protocol::{AdminRequest, Request, Response},
     replica::Replica,
-    runtime::{Outcome, RefusalReason},
-    sessions::SessionCommand,
-    task::{block_on, timeout},
+    runtime::{Export, Outcome},
+    task::{block_on, join_all, timeout},
 };
 
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
@@ -62,72 +65,85 @@ impl Cluster {
     }
 
     /// Replaces the state of this server's replica of `group` with that of the replica on the server `from`.
-    pub(crate) fn rebuild_replica(
+    fn rebuild_replica(
         &self,
         group: GroupId,
         from: NodeId,
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
         let (server, what) = (self.context.server, self.describe(group));
-        let failed = |reason: String| {
+        let failed = |reason: &str| {
             OperationError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
         };
-        let replica =
-            self.running_replica(group).ok_or_else(|| failed("it does not run there".to_owned()))?;
-        let source = replica.node.status().core.membership.members().find(|node| server_of(*node) == from);
-        let (Some(source), Some(address)) = (source, self.context.metadata.address_of(from)) else {
-            return Err(failed(format!("{from} has no replica of the group, so choose another server")));
-        };
-        if replica.leads() {
-            // A leader answers no clients during the pause. The rebuild also works if the transfer fails.
-            block_on(timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(source)));
-        }
-        obstacle.set(format!("{server} waits for the end of a snapshot, or of another rebuild"));
-        let pause = self.retry(OPERATION_TIMEOUT, |_| match block_on(replica.node.pause_for_rebuild()) {
-            Outcome::Applied(pause) => Some(Ok(pause)),
-            Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::Busy => None,
-            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(Err(OperationError::Aborted)),
-        })?;
+        let replica = self.running_replica(group).filter(|_| group != GroupId::METADATA);
+        let replica = replica.ok_or_else(|| failed("it does not run there"))?;
+        self.check_rebuild(&replica, from).map_err(|reason| failed(&reason))?;
         obstacle.set(format!("{server} receives the state of {from}"));
-        let request = Request::CopyReplica { group, after: pause.after.0 };
-        let copy = Download::of(self.pool.to_node(from, &address), &request).and_then(state_copy::read);
-        let copy = copy.map_err(|error| failed(format!("{from} gives no copy ({error})")))?;
-        match block_on(timeout(OPERATION_TIMEOUT, replica.node.rebuild(pause, copy))) {
-            Some(Outcome::Applied(end)) => end.map_err(failed)?,
-            _ => return Err(OperationError::Aborted),
-        }
+        let replaced = self.restart_replica(group, || self.replace_state(&replica, from));
+        let replaced =
+            replaced.ok_or_else(|| failed("it does not run there, or does not start again: see the log"))?;
+        replaced.map_err(|error| failed(&format!("{from} gives no copy ({error})")))?;
         info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
         // The servers report a difference until a comparison shows that it has ended.
         obstacle.set("the replicas are being compared");
-        block_on(self.compare(group));
+        block_on(async {
+            if let Some(replica) = self.running_replica(group) {
+                timeout(RESPONSE_TIMEOUT, replica.read_barrier()).await;
+            }
+            self.compare(group).await;
+        });
         Ok(())
     }
 
-    /// Writes a copy of this server's replica of `group` that contains more entries than `after`.
-    pub(crate) fn write_copy(
-        &self,
-        group: GroupId,
-        after: LogIndex,
-        output: &mut dyn Write,
-    ) -> Result<(), String> {
-        let replica = self.running_replica(group).ok_or("it runs no replica")?;
-        self.store_state(&replica)?;
-        let export = self.retry(CATCH_UP_TIMEOUT, |rest| {
-            if replica.node.last_applied() <= after {
-                self.extend_log(&replica);
-                return None;
-            }
-            block_on(timeout(rest, replica.node.export()))?.applied().map(Ok)
-        });
-        let export = export.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
-        state_copy::write(export, output).map_err(|error| error.to_string())
+    /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A group with only two
+    /// voters has to wait in any case.
+    fn check_rebuild(&self, replica: &Replica, from: NodeId) -> Result<(), String> {
+        let membership = replica.node.status().core.membership;
+        if !membership.members().any(|node| server_of(node) == from) {
+            return Err(format!("{from} has no replica of the group, so choose another server"));
+        }
+        let probe = |node| async move { self.is_running(replica.group, node).await.then_some(node) };
+        let others = membership.members().filter(|node| *node != replica.id());
+        let running: Vec<_> = block_on(join_all(others.map(probe))).into_iter().flatten().collect();
+        if !running.iter().any(|node| server_of(*node) == from) {
+            return Err(format!(
+                "{from} gives no copy, because it does not answer, or does not run the group"
+            ));
+        }
+        let voters = &membership.voters;
+        let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(|node| running.contains(&node));
+        if is_needed {
+            Err("the group would have no majority meanwhile: start its other servers first".to_owned())
+        } else {
+            Ok(())
+        }
     }
 
-    /// Has a replica that was chosen as the right one store its state. Otherwise it would apply its log again after a
-    /// restart, perhaps with another result.
-    fn store_state(&self, replica: &Replica) -> Result<(), String> {
-        let (node, last, mut is_first) = (&replica.node, replica.node.last_applied(), true);
-        let failed_before = node.status().counters.snapshots_failed;
+    /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
+    fn replace_state(&self, stopped: &Replica, from: NodeId) -> io::Result<()> {
+        let (group, log) = (stopped.group, self.context.resources().ok_or(io::ErrorKind::Interrupted)?.log);
+        let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+        // The state must not go back.
+        let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
+        let connection = self.pool.to_node(from, &self.context.metadata.address_of(from).unwrap_or_default());
+        let Export { last, membership, write } = state_copy::fetch(connection, group, at_least, true)?;
+        log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
+        // A state on disk that has as many entries as the snapshot would be used in its place.
+        self.context.states.place(group, stopped.id()).discard()
+    }
+
+    /// Has a replica that was chosen as the right one store its state, when that contains the entries up to `at_least`. Otherwise
+    /// it would apply its log again after a restart, perhaps with another result.
+    pub(in crate::cluster) fn store_state(
+        &self,
+        replica: &Replica,
+        at_least: LogIndex,
+    ) -> Result<(), String> {
+        let node = &replica.node;
+        let caught_up = self.retry(CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
+        caught_up.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
+        let (last, failed_before, mut is_first) =
+            (node.last_applied(), node.status().counters.snapshots_failed, true);
         let stored = self.retry(OPERATION_TIMEOUT, |_| {
             let status = node.status();
             if status.failure.is_some()
@@ -136,30 +152,9 @@ impl Cluster {
             {
                 return Some(Err(OperationError::Aborted));
             }
-            match block_on(node.discard_log(last, std::mem::take(&mut is_first))) {
-                Outcome::Applied(is_stored) => is_stored.then_some(Ok(Ok(()))),
-                Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::Busy => {
-                    Some(Ok(Err("it is being rebuilt itself: wait for that, or choose another server")))
-                }
-                Outcome::NotAccepted(_) | Outcome::Unknown(_) => None,
-            }
+            (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
+                .then_some(Ok(()))
         });
-        stored.unwrap_or(Err("it cannot make a snapshot: see its log")).map_err(str::to_owned)
-    }
-
-    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
-    pub(in crate::cluster) fn extend_log(&self, replica: &Replica) {
-        let command = SessionCommand::PassTime.encode();
-        match replica.node.status().core.leader {
-            Some(leader) if leader != replica.id() => {
-                block_on(self.call(
-                    leader,
-                    &GroupRequest::Propose(Batch(vec![command])).to(replica.group),
-                    PROBE_TIMEOUT,
-                ));
-            }
-            // Without a leader, this wakes a replica that is quiesced.
-            _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.node.propose(command)))),
-        }
+        stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
     }
 }

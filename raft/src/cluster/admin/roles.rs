@@ -5,7 +5,8 @@ use crate::{
     client::{Obstacle, OperationError, refused},
     cluster::Cluster,
     consensus::NodeId,
-    metadata::{Member, MemberChange, MemberReply, MemberState, SystemCommand, SystemReply},
+    group::METADATA_NAME,
+    metadata::{Member, MemberChange, MemberReply, MemberState, MetadataCommand, MetadataReply},
 };
 
 impl Cluster {
@@ -14,11 +15,14 @@ impl Cluster {
     pub(super) fn promote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, obstacle)?;
         if is_learner {
-            // Only the main group counts. A named group may have failed on all servers, and that must not keep a lost voter
-            // from being replaced.
+            // Named groups do not count, because each gives its replica a vote only when that has caught up.
             let consequence = format!("{node} cannot get a vote, because it is not healthy");
-            self.preflight(obstacle, |reports| check_healthy(reports, node, "", &consequence))?;
-            self.commit_one(SystemCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
+            self.preflight(obstacle, |reports| {
+                ["", METADATA_NAME]
+                    .iter()
+                    .try_for_each(|group| check_healthy(reports, node, group, &consequence))
+            })?;
+            self.commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
         }
         self.wait_for(obstacle, || match self.member(node)? {
             member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
@@ -32,7 +36,7 @@ impl Cluster {
     pub(super) fn demote(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         let generation = self.wait_for_join(node, obstacle)?.generation;
         if self.withdraw_vote(node, Withdrawal::Demotion { generation }, obstacle)?
-            == SystemReply::Members(MemberReply::LastVoter)
+            == MetadataReply::Members(MemberReply::LastVoter)
         {
             return refused(format!(
                 "{node} is the last voter of its cluster: promote or add another server first"
@@ -45,7 +49,7 @@ impl Cluster {
             }
             if member.state == MemberState::Changing {
                 return Ok(Some(format!(
-                    "{node} still votes in the main group: check that a majority of the others is running"
+                    "{node} still votes on the metadata: check that a majority of the others is running"
                 )));
             }
             let groups = &self.context.metadata.read().groups;

@@ -10,7 +10,7 @@ use crate::{
     cluster::Cluster,
     consensus::NodeId,
     metadata::{
-        ClusterMetadata, MemberChange, MemberReply, MemberState, MemberTable, SystemCommand, SystemReply,
+        ClusterMetadata, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand, MetadataReply,
     },
     runtime::StopReason,
     task::block_on,
@@ -26,7 +26,7 @@ pub(super) enum Withdrawal {
 impl Cluster {
     /// Describes what a server that is joining or being promoted waits for.
     pub(super) fn why_waiting(&self, node: NodeId) -> String {
-        block_on(self.join_obstacle_of(node)).unwrap_or_else(|| {
+        block_on(self.join_obstacle(node)).unwrap_or_else(|| {
             format!("{node} must receive the end of the log, and a majority must commit its new role")
         })
     }
@@ -61,7 +61,7 @@ impl Cluster {
                 "{old} cannot replace itself: let another server join, and name that one"
             ));
         }
-        self.commit_one(SystemCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
+        self.commit_one(MetadataCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
         let is_learner = !self.wait_for_join(new, obstacle)?.is_voter();
         let voters = self.context.metadata.read().members.voters();
         if is_learner && voters.contains(&old.0) {
@@ -84,27 +84,26 @@ impl Cluster {
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
         match self.withdraw_vote(node, Withdrawal::Removal, obstacle)? {
-            SystemReply::Members(MemberReply::LastVoter) => {
+            MetadataReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
                     "{node} is the last member of its cluster that votes: to end the cluster, stop it"
                 ));
             }
-            SystemReply::Members(MemberReply::NotListed) => {
+            MetadataReply::Members(MemberReply::NotListed) => {
                 return refused(format!("{node} does not belong to the cluster"));
             }
             _ => {}
         }
         let end = self.wait_for(obstacle, || {
             let metadata = self.context.metadata.read();
-            let in_main = || {
-                format!("{node} is leaving the main group: check that a majority of the others is running")
+            let in_metadata = || {
+                format!("{node} is leaving the group of the metadata: check that a majority of the others is running")
             };
             Ok((!metadata.members.was_removed(node))
-                .then(|| metadata.groups.why_needed(node).unwrap_or_else(in_main)))
+                .then(|| metadata.groups.why_needed(node).unwrap_or_else(in_metadata)))
         });
         // A server that removes itself learns nothing more from the cluster after its removal, and stops.
-        let has_left =
-            node == self.context.server && matches!(self.main.node.stop_reason(), Some(StopReason::Removed));
+        let has_left = node == self.context.server && matches!(self.stop_reason(), Some(StopReason::Removed));
         if has_left { Ok(()) } else { end }
     }
 
@@ -115,7 +114,7 @@ impl Cluster {
         node: NodeId,
         how: Withdrawal,
         obstacle: &Obstacle,
-    ) -> Result<SystemReply, OperationError> {
+    ) -> Result<MetadataReply, OperationError> {
         let is_leaving = |members: &MemberTable| {
             members.was_removed(node)
                 || members.get(node).is_some_and(|member| member.state == MemberState::Leaving)
@@ -128,7 +127,7 @@ impl Cluster {
                 voters.contains(&node.0) && reports.impairment(node.0, "") != Some(Impairment::NoAnswer);
             let down =
                 voters.iter().copied().filter(|voter| reports.impairment(*voter, "").is_some()).collect();
-            let command = SystemCommand::Members(match how {
+            let command = MetadataCommand::Members(match how {
                 Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down },
                 Withdrawal::Demotion { generation } => {
                     MemberChange::Demote { node: node.0, generation, voters, down }
@@ -141,11 +140,11 @@ impl Cluster {
         };
         let attempt = || {
             if is_leaving(&self.context.metadata.read().members) {
-                return Ok(SystemReply::Members(MemberReply::Done));
+                return Ok(MetadataReply::Members(MemberReply::Done));
             }
             self.commit_one(self.preflight(obstacle, plan)?)
         };
-        let is_outdated = Ok(SystemReply::Members(MemberReply::VotersChanged));
+        let is_outdated = Ok(MetadataReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
 }

@@ -62,9 +62,16 @@ const fn needs_operator(reason: Reason) -> bool {
 }
 
 impl Cluster {
-    /// Returns the main group and all named groups.
+    /// Returns all groups, including that of the metadata.
     pub(super) fn all_groups(&self) -> BTreeSet<GroupId> {
-        self.context.metadata.read().groups.groups().map(|(group, _)| group).chain([GroupId::MAIN]).collect()
+        self.context
+            .metadata
+            .read()
+            .groups
+            .groups()
+            .map(|(group, _)| group)
+            .chain([GroupId::METADATA])
+            .collect()
     }
 
     /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
@@ -114,8 +121,8 @@ impl Cluster {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
-        if sources.len() == 1 && sources.on(self.context.server).len() == 1 && is_listed_exactly(sources) {
-            // A single group needs no pause. This replica has applied what its copy contains, so the list is current then.
+        if sources.len() == 2 && sources.on(self.context.server).len() == 2 && is_listed_exactly(sources) {
+            // The main group alone needs no pause. This server has applied the metadata in its copy, so the list is current then.
             let (cut, _) = self.copy_states(sources).await?;
             return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
         }
@@ -168,7 +175,7 @@ impl Cluster {
         committed: &BTreeMap<GroupId, u64>,
     ) -> Result<(), String> {
         if timeout(PAUSE_MAX, self.refresh()).await != Some(true) {
-            return Err("the main group has no leader".to_owned());
+            return Err("the metadata have no leader".to_owned());
         }
         let mut groups = self.all_groups();
         sources.found.retain(|group, _| groups.remove(group));
@@ -185,7 +192,7 @@ impl Cluster {
     }
 
     /// Returns the ids of all servers.
-    pub(super) fn servers(&self) -> BTreeSet<NodeId> {
+    pub(in crate::cluster) fn servers(&self) -> BTreeSet<NodeId> {
         self.context.metadata.latest_addresses().into_keys().map(NodeId).collect()
     }
 

@@ -36,7 +36,7 @@ impl Cluster {
                 continue;
             };
             let failed =
-                || self.context.failures.failed_at(*group).map(|index| Reason::StateMachineFailed { index });
+                || self.context.failures.of(*group).map(|it| Reason::StateMachineFailed { index: it.index });
             obstacles.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => failed(),
                 Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason.into()),
@@ -95,8 +95,7 @@ impl Cluster {
 
     /// Returns the summary of a group with nothing but its id and its name.
     pub(super) fn empty_summary(&self, group: GroupId) -> GroupSummary {
-        let name = self.context.metadata.read().groups.group(group).map(|placement| placement.name.clone());
-        GroupSummary { group, name: name.unwrap_or_default(), ..GroupSummary::default() }
+        GroupSummary { group, name: self.name_of(group), ..GroupSummary::default() }
     }
 }
 

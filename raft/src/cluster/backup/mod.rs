@@ -16,11 +16,10 @@ use std::{
 use self::cut::{Cut, Sources};
 use super::Cluster;
 use crate::{
-    backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, GroupSummary, Missing},
+    backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, Missing},
     client::Download,
-    data_dir::write_initial_snapshot,
     env::{self, Instant, thread},
-    group::GroupId,
+    group::{GroupId, METADATA_NAME},
     runtime::Refusal,
     task::block_on,
     util::{backoff::Backoff, latch::LatchGuard},
@@ -65,7 +64,7 @@ impl Cluster {
             let servers = servers.into_iter().chain([self.context.server]).collect();
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
-                Some((group, refusal)) if group == GroupId::MAIN || waited < TIMEOUT => {
+                Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
                     let cause = self.explain(group, refusal, &self.reports());
                     (
                         format!("no server has a current state of {}: {cause}", self.describe(group)),
@@ -80,7 +79,7 @@ impl Cluster {
                     }
                 }
             };
-            if waited >= TIMEOUT || self.main.node.stop_reason().is_some() {
+            if waited >= TIMEOUT || self.stop_reason().is_some() {
                 return Err(not_taken(problem));
             }
             // So commands are held back for a third of the time at most.
@@ -109,14 +108,10 @@ impl Cluster {
         }
         local.add_to(&mut backup)?;
         remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
-        match backup.missing().get("") {
-            None => {}
-            Some(reason) if cluster.groups == 1 => return Err(io::Error::other(reason.clone()).into()),
-            // The other groups cannot be restored without the metadata.
-            Some(_) => {
-                let main = GroupSummary { index: 1, term: 1, state_version: 1, ..GroupSummary::default() };
-                backup.add_group(&main, |output| write_initial_snapshot(0, Some(metadata), output))?;
-            }
+        // Nothing can be restored without the metadata, and a backup without any state is of no use.
+        let main = backup.missing().get("").filter(|_| cluster.groups == 2);
+        if let Some(reason) = backup.missing().get(METADATA_NAME).or(main) {
+            return Err(io::Error::other(reason.clone()).into());
         }
         Ok(backup.finish()?)
     }

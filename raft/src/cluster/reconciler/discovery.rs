@@ -83,7 +83,7 @@ impl Discovery {
         let context = &self.cluster.context;
         let Some(transport) = &context.transport else { return true };
         let listed = context.metadata.listed_addresses();
-        self.cluster.main.node.status().core.leader.is_some()
+        self.cluster.metadata_replica.node.status().core.leader.is_some()
             && listed == context.metadata.addresses()
             && listed.keys().all(|node| *node == context.server || transport.is_connected(*node))
     }

@@ -1,104 +1,53 @@
-//! Helps the replicas on this server that have [halted](crate::replica::failure). A leader hands its leadership to a replica
-//! that has got further, and a replica whose state has diverged is rebuilt from one that works.
+//! Helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
+//! command, and a leader hands its leadership to a replica that has got further.
 
-use std::{
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::sync::Arc;
 
-use super::periodic::Periodic;
 use crate::{
-    client::{Operation, OperationError, spawn_operation},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::NodeId,
-    group::{GroupId, server_of},
-    health::{Kind, raise},
+    data_dir::Method,
+    metadata::{GroupChange, MetadataCommand},
     protocol::{GroupRequest, ReplicaReport, Response},
     replica::Replica,
     runtime::Failure,
     task::{any, timeout},
 };
 
-/// The shortest and the longest pause before the other replicas are asked again how far they have got.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-
-/// A replica that must be rebuilt, and the server from which it can be.
-type Rebuild = (GroupId, NodeId);
-
-pub(super) struct HaltedReplicas {
-    cluster: Arc<Cluster>,
-    survey: Periodic<Vec<Rebuild>>,
-    /// One replica is rebuilt at a time.
-    rebuild: Option<Operation>,
-    /// The number of rebuilds so far. They take turns, so that one that always fails does not block the others.
-    rebuilds: usize,
-}
-
-impl HaltedReplicas {
-    pub(super) fn new(cluster: &Arc<Cluster>) -> Self {
-        let survey = Periodic::new(PAUSE, cluster.context.seed);
-        Self { cluster: Arc::clone(cluster), survey, rebuild: None, rebuilds: 0 }
-    }
-
-    pub(super) fn reconcile(&mut self) {
-        match self.rebuild.as_mut().map(|rebuild| rebuild.wait(Duration::ZERO)) {
-            Some(Err(OperationError::InProgress(_))) | None => {}
-            Some(end) => {
-                self.rebuild = None;
-                if let Err(error) = end {
-                    raise!(
-                        self.cluster.context.conditions,
-                        Kind::RebuildFailed,
-                        "cannot rebuild a replica that has applied a skipped command, and will try again: {error}"
-                    );
-                }
-            }
-        }
-        let halted = self.cluster.context.failures.halted();
-        if halted.is_empty() {
-            self.survey.reset();
-        } else if self.survey.is_due() {
-            self.survey.start(survey(Arc::clone(&self.cluster), halted));
-        }
-    }
-
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
-        let Poll::Ready(due) = self.survey.poll(context) else { return };
-        if self.rebuild.is_none()
-            && let Some((group, from)) = due.get(self.rebuilds % due.len().max(1)).copied()
-            && self.cluster.context.failures.failed_at(group).is_some()
-        {
-            let cluster = Arc::clone(&self.cluster);
-            self.rebuild =
-                Some(spawn_operation(move |obstacle| cluster.rebuild_replica(group, from, obstacle)));
-            self.rebuilds += 1;
+/// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
+pub(super) fn restart_released(cluster: &Cluster) {
+    let failures = &cluster.context.failures;
+    for (group, failure) in failures.halted() {
+        cluster.context.learn_skips(group);
+        let is_released = match failures.skips.is_skipped(group, failure.index) {
+            Some(true) => failure.method == Method::Apply.name(),
+            Some(false) => failure.cause == Failure::PROMISE,
+            None => false,
+        };
+        if is_released {
+            cluster.restart_replica(group, || {});
         }
     }
 }
 
-/// Transfers the leadership of halted replicas, and returns the rebuilds that are possible.
-async fn survey(cluster: Arc<Cluster>, halted: Vec<GroupId>) -> Vec<Rebuild> {
-    let mut rebuilds = Vec::new();
-    for replica in halted.into_iter().filter_map(|group| cluster.running_replica(group)) {
-        let status = replica.node.status();
-        let Some(failure) = status.failure else { continue };
-        let has_diverged = failure.cause == Failure::DIVERGED;
-        if !has_diverged && !replica.leads() {
+/// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
+pub(super) async fn help_halted(cluster: Arc<Cluster>) {
+    for (group, failure) in cluster.context.failures.halted() {
+        let promised = cluster.context.failures.skips.of(group).promises.remove(&failure.index);
+        if let Some(round) = promised.filter(|_| failure.cause == Failure::PROMISE) {
+            let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
+            drop(cluster.metadata_replica.submit(command.encode()));
+        }
+        let Some(replica) = cluster.running_replica(group).filter(|replica| replica.leads()) else {
             continue;
-        }
-        let mut further = reports(&cluster, &replica).await;
-        further.retain(|(_, report)| report.applied >= failure.index);
-        further.sort_by_key(|(_, report)| std::cmp::Reverse(report.applied));
-        let successor = further.iter().find(|(node, _)| status.core.membership.voters.contains(*node));
-        if let Some((node, _)) = successor.filter(|_| replica.leads()) {
-            // If this fails, the next survey repeats it.
+        };
+        let (mut further, voters) =
+            (reports(&cluster, &replica).await, replica.node.status().core.membership.voters);
+        further.retain(|(node, report)| report.applied >= failure.index && voters.contains(*node));
+        if let Some((node, _)) = further.iter().max_by_key(|(_, report)| report.applied) {
             timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(*node)).await;
         }
-        let sources = further.iter().filter(|(_, report)| has_diverged && report.failure.is_none());
-        rebuilds.extend(sources.map(|(node, _)| (replica.group, server_of(*node))));
     }
-    rebuilds
 }
 
 /// Returns the reports of the other replicas of the group that answer.

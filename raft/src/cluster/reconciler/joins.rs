@@ -1,9 +1,10 @@
-//! Decides when the join of a server ends. Only the leader of the main group does this.
+//! Decides when the join of a server ends. Only the leader of the metadata does this.
 //!
-//! A new server is a learner in all its groups, until it has caught up in each of them (thesis §4.2.1) and is healthy. So
-//! nothing depends on it during that time, however long it is. If it stops answering meanwhile, its join is cancelled.
+//! A new server is a learner in all its groups, until it has the metadata and is healthy. So nothing depends on it during that
+//! time. If it stops answering meanwhile, its join is cancelled. After the join, each group gives its replica a vote when that has
+//! caught up (thesis §4.2.1), so one group that cannot do so delays no other.
 //!
-//! The join of a voter ends when it gets its vote. That of a read replica ends here, when it says that it has caught up.
+//! The join of a voter ends when it gets its vote on the metadata. That of a read replica ends here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,13 +17,12 @@ use slog::{Logger, warn};
 
 use super::periodic::Periodic;
 use crate::{
-    client::Reports,
+    client::{Impairment, Reports},
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
-    group::GroupId,
-    metadata::{ClusterMetadata, Member, MemberChange, MemberState, SystemCommand},
-    protocol::{Request, Response},
+    group::{GroupId, METADATA_NAME},
+    metadata::{ClusterMetadata, MemberChange, MemberState, MetadataCommand},
     task::any,
 };
 
@@ -30,49 +30,35 @@ use crate::{
 const PAUSE: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Returns why this server may not complete its join or its promotion yet.
-    pub(crate) fn join_obstacle(&self) -> Option<String> {
-        let (server, metadata) = (self.context.server, &self.context.metadata);
-        if !metadata.is_current() {
-            return Some(format!("{server} is receiving the state of the main group"));
-        }
-        let report = self.report();
-        let reports = Reports::new([&report]);
-        let why_unhealthy =
-            |group: &str| reports.impairment(server.0, group).map(|it| format!("{server} {it}"));
-        if let Some(reason) = why_unhealthy("") {
-            return Some(reason);
-        }
-        let (learners, replaces_voter): (Vec<_>, _) = {
-            let ClusterMetadata { members, groups, .. } = &*metadata.read();
-            let learners = groups.groups().filter(|(_, placement)| placement.has_learner_on(server.0));
-            let old = members.get(server).and_then(|member| members.get(NodeId(member.replaces?)));
-            (learners.map(|(group, _)| group).collect(), old.is_some_and(Member::is_voter))
+    /// Returns why a server may not complete its join or its promotion yet.
+    ///
+    /// Two kinds of servers also wait for all groups that have not failed. The end of a replacement removes the old server. And the
+    /// second voter cannot be removed again if it is lost, so it must not be lost with a part of the groups.
+    pub(in crate::cluster) async fn join_obstacle(&self, server: NodeId) -> Option<String> {
+        let (other, groups): (_, Vec<_>) = {
+            let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
+            let (member, voters) = (members.get(server)?, members.voters());
+            let only = voters.first().copied().filter(|_| voters.len() == 1 && !member.is_learner);
+            let other = member.replaces.filter(|old| voters.contains(old)).or(only);
+            let here = groups
+                .groups()
+                .filter(|(_, placement)| other.is_some() && placement.has_learner_on(server.0));
+            (other, here.map(|(_, placement)| placement.name.clone()).collect())
         };
-        learners.into_iter().find_map(|group| match self.running_replica(group) {
-            // It has the log up to the entry that has added it. The end of a replacement removes the old server, so a failed
-            // replica would take the place of one that may be healthy.
-            Some(replica) if replica.node.status().core.membership.contains(replica.id()) => {
-                replaces_voter.then(|| why_unhealthy(&self.name_of(group)))?
-            }
-            Some(_) => Some(format!("{server} is receiving the state of {}, which must have a leader", self.describe(group))),
-            None => Some(format!(
-                "{server} does not run {}: its program must start that group, and support the version of its state. If no \
-                program uses the group any more, remove it",
-                self.describe(group)
-            )),
-        })
-    }
-
-    /// Asks a joining server for its [obstacle](Self::join_obstacle).
-    pub(in crate::cluster) async fn join_obstacle_of(&self, server: NodeId) -> Option<String> {
-        match self.call(server, &Request::JoinProgress, PROBE_TIMEOUT).await {
-            Some(Response::Done) => None,
-            Some(Response::InProgress(obstacle)) => Some(obstacle),
-            _ => Some(format!(
+        let servers =
+            self.ask_for_reports(other.map(NodeId).into_iter().chain([server]), PROBE_TIMEOUT).await;
+        let reports = Reports::new(servers.iter().flat_map(|server| &server.report));
+        let has_failed = |group: &str| {
+            other.and_then(|other| reports.impairment(other, group)).is_some_and(Impairment::is_fault)
+        };
+        let mut awaited =
+            [METADATA_NAME].into_iter().chain(groups.iter().map(String::as_str).filter(|it| !has_failed(it)));
+        Some(match awaited.find_map(|group| reports.impairment(server.0, group))? {
+            Impairment::NoAnswer => format!(
                 "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
-            )),
-        }
+            ),
+            impairment => format!("{server} {impairment}"),
+        })
     }
 
     /// Completes the joins of the learners that have caught up. Returns those of the `joining` servers that are running.
@@ -80,13 +66,13 @@ impl Cluster {
         let check = |node: NodeId| async move {
             let member = self.context.metadata.read().members.get(node).cloned();
             if let Some(member) = member.filter(|member| member.is_learner)
-                && self.join_obstacle_of(node).await.is_none()
+                && self.join_obstacle(node).await.is_none()
             {
                 // If this command is lost, it is repeated after the next check.
                 let settle = MemberChange::Settle { node: node.0, generation: member.generation };
-                drop(self.main.node.propose(SystemCommand::Members(settle).encode_plain()));
+                drop(self.metadata_replica.submit(MetadataCommand::Members(settle).encode()));
             }
-            self.is_running(GroupId::MAIN, node).await.then_some(node)
+            self.is_running(GroupId::METADATA, node).await.then_some(node)
         };
         let mut running = BTreeSet::new();
         any(joining.into_iter().map(check), |node| {
@@ -118,7 +104,7 @@ impl Joins {
     pub(super) fn reconcile(&mut self) {
         let joining: Vec<_> =
             self.cluster.context.metadata.read().members.in_state(MemberState::Joining).collect();
-        let leads = !joining.is_empty() && self.cluster.main.leads();
+        let leads = !joining.is_empty() && self.cluster.metadata_replica.leads();
         self.last_seen.retain(|node, _| leads && joining.contains(node));
         if leads && self.probe.is_due() {
             for node in &joining {
@@ -142,8 +128,8 @@ impl Joins {
                     self.timeout
                 );
                 // If this command is lost, it is repeated after the next probe.
-                let cancel = SystemCommand::Members(MemberChange::CancelJoin(node.0));
-                drop(self.cluster.main.node.propose(cancel.encode_plain()));
+                let cancel = MetadataCommand::Members(MemberChange::CancelJoin(node.0));
+                drop(self.cluster.metadata_replica.submit(cancel.encode()));
             }
         }
     }

@@ -1,5 +1,5 @@
 //! The task with which the leader of a group changes its Raft membership to the desired one, and records that in the
-//! metadata. It is the same for the main group and for named groups.
+//! metadata. It is the same for the metadata and for all other groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +12,7 @@ use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
-    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, SystemCommand},
+    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
     replica::Replica,
     runtime::Outcome,
     task::{any, sleep, timeout},
@@ -33,13 +33,13 @@ impl Cluster {
 }
 
 fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<DesiredMembers> {
-    if group != GroupId::MAIN {
+    if group != GroupId::METADATA {
         let placement = metadata.groups.group(group)?;
         let (voters, learners) = (placement.members.clone(), placement.learners.clone());
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let members = &metadata.members;
-    // A server stops when it learns that it was removed, so the replicas of named groups must leave it first. One whose
+    // A server stops when it learns that it was removed, so the replicas of other groups must leave it first. One whose
     // data are lost is gone anyway.
     let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
     Some(DesiredMembers {
@@ -51,13 +51,13 @@ fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<Desired
 }
 
 /// Returns the commands that record in the metadata what a group with this membership has achieved.
-fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<SystemCommand> {
+fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<MetadataCommand> {
     if let Some(placement) = metadata.groups.group(group) {
         let is_done = !placement.is_settled && *membership == placement.desired_membership();
         let settle = GroupChange::Settle { group, generation: placement.generation };
-        return is_done.then_some(SystemCommand::Groups(settle)).into_iter().collect();
+        return is_done.then_some(MetadataCommand::Groups(settle)).into_iter().collect();
     }
-    if group != GroupId::MAIN || membership.voters.is_joint() {
+    if group != GroupId::METADATA || membership.voters.is_joint() {
         return Vec::new();
     }
     // The join of a learner does not end with a change of the membership, so `Joins` completes it.
@@ -72,14 +72,14 @@ fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Members
     let changes = settled
         .map(|(node, member)| MemberChange::Settle { node: node.0, generation: member.generation })
         .chain(forgotten.map(|node| MemberChange::Forget(node.0)));
-    changes.map(SystemCommand::Members).collect()
+    changes.map(MetadataCommand::Members).collect()
 }
 
-/// Returns whether the leader of the main group has anything to do, if the metadata are current.
-pub(super) fn is_main_unsettled(metadata: &ClusterMetadata, membership: &Membership) -> bool {
+/// Returns whether the leader of the metadata has anything to do, if the metadata are current.
+pub(super) fn are_metadata_unsettled(metadata: &ClusterMetadata, membership: &Membership) -> bool {
     let step = |desired: DesiredMembers| desired.next_step(membership, &Observed::default());
-    desired_members(metadata, GroupId::MAIN).map(step) != Some(Step::Done)
-        || !achievements(metadata, GroupId::MAIN, membership).is_empty()
+    desired_members(metadata, GroupId::METADATA).map(step) != Some(Step::Done)
+        || !achievements(metadata, GroupId::METADATA, membership).is_empty()
 }
 
 /// Changes the membership of the group that `replica` leads.
@@ -122,14 +122,14 @@ impl MembershipTask {
     ///
     /// The metadata are read after this replica became the leader, and before a majority confirms that it still is. So no
     /// later leader works with older metadata, and no earlier one can commit another change.
-    async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<SystemCommand>)>, String> {
+    async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, String> {
         let (node, group) = (&self.replica.node, self.replica.group);
         let before = node.status().core;
         if !self.replica.leads() {
             return Ok(None);
         }
         if !self.cluster.refresh().await {
-            return Err("the main group has no leader".to_owned());
+            return Err("the metadata have no leader".to_owned());
         }
         let found = {
             let metadata = self.cluster.context.metadata.read();
@@ -187,7 +187,23 @@ impl MembershipTask {
             })
             .await;
         }
-        (desired.next_step(membership, &observed), problems)
+        let step = desired.next_step(membership, &observed);
+        if self.replica.failed_at().is_none() || !matches!(step, Step::Wait | Step::Blocked) {
+            return (step, problems);
+        }
+        // A failed state makes no snapshots, so a new replica may have to wait until the command is skipped. That needs the promise of
+        // every member, so those that are leaving and down go without their successors.
+        let lacking = desired
+            .wanted()
+            .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
+        problems
+            .extend(lacking.map(|node| {
+                format!("its state has failed, so {} may not get a copy of it", server_of(node))
+            }));
+        match desired.without_waiting(membership, &observed).next_step(membership, &observed) {
+            step @ Step::Change { .. } => (step, problems),
+            Step::Wait | Step::Blocked | Step::Done => (Step::Blocked, problems),
+        }
     }
 
     /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it `has_log`.
@@ -205,7 +221,10 @@ impl MembershipTask {
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
         }
-        Ok((node, has_log && (group != GroupId::MAIN || self.cluster.join_obstacle_of(node).await.is_none())))
+        Ok((
+            node,
+            has_log && (group != GroupId::METADATA || self.cluster.join_obstacle(node).await.is_none()),
+        ))
     }
 
     /// Changes the membership, and waits until that is settled.
@@ -216,7 +235,7 @@ impl MembershipTask {
     }
 
     /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the membership.
-    async fn record(&self, membership: &Membership, commands: &[SystemCommand]) -> Result<(), String> {
+    async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), String> {
         let voters = membership.voters.incoming.nodes();
         let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);
         result_of(timeout(RESPONSE_TIMEOUT, settled).await)?;

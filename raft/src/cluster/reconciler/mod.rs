@@ -8,7 +8,7 @@
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
 //! - It has the replicas of one group after the other [compared](super::verification), if they have changed.
-//! - On the leader of the main group, it completes the [joins](joins) of learners, and cancels those of servers that
+//! - On the leader of the metadata, it completes the [joins](joins) of learners, and cancels those of servers that
 //!   do not answer.
 //!
 //! **It never waits for another server.** Whatever needs a response or a commit is a task, and the thread polls all tasks
@@ -37,9 +37,9 @@ use slog::o;
 
 use self::{
     discovery::Discovery,
-    failures::HaltedReplicas,
+    failures::{help_halted, restart_released},
     joins::Joins,
-    membership::{MembershipTask, is_main_unsettled},
+    membership::{MembershipTask, are_metadata_unsettled},
     periodic::Periodic,
     registration::Registration,
     replicas::Replicas,
@@ -69,6 +69,9 @@ const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration
 /// The shortest and the longest pause before the other servers are asked again which versions they support.
 const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
+/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
+const HALTED_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
 /// The thread of a reconciler.
 pub(crate) struct ReconcilerThread {
     /// The thread ends when this is dropped.
@@ -92,7 +95,7 @@ impl ReconcilerThread {
             discovery: Discovery::new(cluster, address.clone(), seeds),
             registration: Registration::new(cluster, directory, address, logger.clone()),
             replicas: Replicas::new(cluster),
-            halted: HaltedReplicas::new(cluster),
+            halted: Periodic::new(HALTED_PAUSE, cluster.context.seed),
             joins: Joins::new(cluster, join_timeout, logger.clone()),
             changes: BTreeMap::new(),
             retries: BTreeMap::new(),
@@ -122,7 +125,8 @@ struct Reconciler {
     discovery: Discovery,
     registration: Registration,
     replicas: Replicas,
-    halted: HaltedReplicas,
+    /// Helps the replicas that are halted.
+    halted: Periodic<()>,
     joins: Joins,
     /// The changes of members that are in progress.
     changes: BTreeMap<GroupId, BoxFuture<Result<(), String>>>,
@@ -149,7 +153,7 @@ impl Reconciler {
                 return;
             }
             self.replicas.reconcile();
-            self.halted.reconcile();
+            self.help_halted();
             self.joins.reconcile();
             self.begin_changes();
             self.check_leaving();
@@ -161,7 +165,7 @@ impl Reconciler {
     fn poll_tasks(&mut self, context: &mut Context<'_>) {
         self.discovery.poll(context);
         self.registration.poll(context);
-        self.halted.poll(context);
+        let _has_ended = self.halted.poll(context);
         self.joins.poll(context);
         self.comparison.take_if(|comparison| comparison.as_mut().poll(context).is_ready());
         let mut ended = Vec::new();
@@ -185,24 +189,32 @@ impl Reconciler {
         }
     }
 
+    fn help_halted(&mut self) {
+        restart_released(&self.cluster);
+        if self.cluster.context.failures.halted().is_empty() {
+            self.halted.reset();
+        } else if self.halted.is_due() {
+            self.halted.start(help_halted(Arc::clone(&self.cluster)));
+        }
+    }
+
     /// Begins to change the members of the groups that this server leads, and that do not have the desired ones.
     fn begin_changes(&mut self) {
-        let membership = self.cluster.main.node.status().core.membership;
+        let membership = self.cluster.metadata_replica.node.status().core.membership;
         let mut unsettled: Vec<_> = {
             let metadata = self.cluster.context.metadata.read();
-            let main = is_main_unsettled(&metadata, &membership).then_some(GroupId::MAIN);
-            main.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
+            let own = are_metadata_unsettled(&metadata, &membership).then_some(GroupId::METADATA);
+            own.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
         };
         self.retries.retain(|group, _| unsettled.binary_search(group).is_ok());
         if self.retries.is_empty() {
             self.conditions.clear(Kind::MembershipDelayed);
         }
         // Groups that fail again and again must not take the places of the others.
-        unsettled
-            .sort_by_key(|group| (*group != GroupId::MAIN, self.retries.get(group).map(|(due, _)| *due)));
+        unsettled.sort_by_key(|group| (*group > GroupId::MAIN, self.retries.get(group).map(|(due, _)| *due)));
         let now = Instant::now();
         for group in unsettled {
-            if group != GroupId::MAIN && self.changes.len() >= CHANGES_MAX {
+            if group > GroupId::MAIN && self.changes.len() >= CHANGES_MAX {
                 break;
             }
             let is_due = !self.changes.contains_key(&group)
@@ -238,7 +250,7 @@ impl Reconciler {
             let mut leaving = metadata.members.in_state(MemberState::Leaving);
             leaving.find_map(|node| Some((node, metadata.groups.why_needed(node)?)))
         };
-        match needed.filter(|_| self.cluster.main.leads()) {
+        match needed.filter(|_| self.cluster.metadata_replica.leads()) {
             Some((node, reason)) => {
                 raise!(
                     self.conditions,

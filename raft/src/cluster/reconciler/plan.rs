@@ -26,7 +26,7 @@ pub(in crate::cluster) struct DesiredMembers {
 pub(super) struct Observed {
     /// The replicas that have just responded.
     pub(super) running: BTreeSet<NodeId>,
-    /// The learners that have received the log. In the main group, their servers have received the other groups too.
+    /// The learners that have received the log. For the metadata, their servers must be healthy too.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
@@ -53,6 +53,13 @@ impl DesiredMembers {
     /// Returns all replicas that should be members.
     pub(in crate::cluster) fn all(&self) -> impl Iterator<Item = NodeId> {
         self.wanted().chain(self.learners.iter().copied())
+    }
+
+    /// Returns the same members, but only those voters that are running stay until the new ones have their votes.
+    pub(super) fn without_waiting(&self, membership: &Membership, observed: &Observed) -> Self {
+        let (voters, joining) = self.wanted().partition(|node| membership.voters.contains(*node));
+        let kept = membership.voters.nodes().filter(|node| observed.running.contains(node)).collect();
+        Self { voters, joining, learners: self.learners.clone(), kept }
     }
 
     pub(super) fn next_step(&self, membership: &Membership, observed: &Observed) -> Step {

@@ -17,7 +17,7 @@ use crate::{
     env::{self, Instant},
     error::ServerError,
     health::{Kind, raise},
-    metadata::{Admission, MemberState, NewMember},
+    metadata::{Admission, Member, MemberState, NewMember},
     protocol::{Request, Response},
     runtime::StopReason,
     task::timeout,
@@ -35,6 +35,8 @@ pub(super) struct Registration {
     address: String,
     /// Makes the metadata current after the start.
     refresh: Periodic<bool>,
+    /// Reports the versions of the program.
+    report: Periodic<()>,
     /// Whether the server has logged that it is ready.
     is_ready: bool,
     /// When the server last had a leader, and was listed with its address.
@@ -54,6 +56,7 @@ impl Registration {
             directory,
             address,
             refresh: Periodic::new((Duration::ZERO, Duration::ZERO), 0),
+            report: Periodic::new((Duration::ZERO, Duration::ZERO), 0),
             is_ready: false,
             last_well: Instant::now(),
             register: Periodic::new(PAUSE, cluster.context.seed),
@@ -65,7 +68,7 @@ impl Registration {
 
     pub(super) fn poll(&mut self, context: &mut Context<'_>) {
         // The result shows in the metadata.
-        let _is_current = self.refresh.poll(context);
+        let _have_ended = (self.refresh.poll(context), self.report.poll(context));
         self.was_removed |= self.register.poll(context) == Poll::Ready(true);
     }
 
@@ -78,20 +81,26 @@ impl Registration {
         if self.was_removed || metadata.read().members.was_removed(own) {
             let written = self.directory.set_stage(Stage::Removed);
             self.record_write(written);
-            // The node logs why it stops.
-            cluster.main.node.fail(StopReason::Removed);
+            cluster.fail(&StopReason::Removed);
             return false;
         }
-        let core = cluster.main.node.status().core;
-        let has_leader = core.leader.is_some();
+        if let Some(reason) = cluster.stop_reason().filter(|_| cluster.main.ended().is_none()) {
+            cluster.fail(&reason);
+        }
+        let has_leader = cluster.metadata_replica.node.status().core.leader.is_some();
         if has_leader && !metadata.is_current() && self.refresh.is_due() {
             let cluster = Arc::clone(&cluster);
             self.refresh.start(async move { cluster.refresh().await });
         }
-        let has_role = core.membership.voters.contains(own)
-            || metadata.read().members.get(own).is_some_and(|member| member.state == MemberState::Settled);
-        if has_leader && !self.is_ready && metadata.is_current() && has_role {
-            self.log_ready(core.membership.voters.incoming.nodes());
+        if has_leader && metadata.is_current() {
+            self.log_if_ready();
+            if self.report.is_due()
+                && let Some(command) = cluster.unreported_versions()
+            {
+                let cluster = Arc::clone(&cluster);
+                self.report
+                    .start(async move { drop(timeout(RESPONSE_TIMEOUT, cluster.propose(&[command])).await) });
+            }
         }
         let latest = Admission { addresses: metadata.latest_addresses(), ..admission.clone() };
         self.register_if_due(has_leader, reached);
@@ -103,9 +112,16 @@ impl Registration {
         true
     }
 
-    fn log_ready(&mut self, voters: &[NodeId]) {
-        self.is_ready = true;
-        let others = voters.iter().filter(|node| **node != self.cluster.context.server);
+    fn log_if_ready(&mut self) {
+        let Some(main) = (!self.is_ready).then(|| self.cluster.status().core) else { return };
+        let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Settled;
+        let has_role = main.membership.voters.contains(main.id)
+            || self.cluster.context.metadata.read().members.get(main.id).is_some_and(is_learner);
+        self.is_ready = has_role && main.leader.is_some();
+        if !self.is_ready {
+            return;
+        }
+        let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
         let others: Vec<_> = others.map(NodeId::to_string).collect();
         let together =
             if others.is_empty() { String::new() } else { format!(", together with {}", others.join(", ")) };

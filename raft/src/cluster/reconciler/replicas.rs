@@ -46,6 +46,7 @@ impl Replicas {
 
     fn reconcile_group(&mut self, group: GroupId) {
         let (cluster, conditions) = (&self.cluster, &self.cluster.context.conditions);
+        cluster.context.learn_skips(group);
         let started = cluster.reconcile_replica(group).map_err(|error| error.to_string());
         match started.and_then(|()| cluster.delete_departed(group).map_err(|error| error.to_string())) {
             Ok(()) if self.due.is_empty() => drop(conditions.clear(Kind::ReplicaNotReconciled)),

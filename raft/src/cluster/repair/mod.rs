@@ -1,6 +1,6 @@
 //! Runs the [repair](crate::repair) of a server's log.
 //!
-//! The main group is repaired by the thread that starts the server, because nothing runs without it. After that, a thread
+//! The metadata and the main group are repaired by the thread that starts the server, which needs them. After that, a thread
 //! of its own scrubs the log, and repairs whatever is damaged.
 
 mod peers;
@@ -20,8 +20,10 @@ use crate::{
     env::{Instant, thread},
     group::GroupId,
     health::{Kind, raise},
-    repair::{Peers, Progress, Repairer, Scrubber},
-    runtime::Outcome,
+    protocol::{Batch, GroupRequest},
+    repair::{Progress, Repairer, Scrubber},
+    replica::Replica,
+    sessions::SessionCommand,
     storage::DiskLog,
     task::{block_on, timeout},
     util::latch::{Ended, LatchGuard},
@@ -36,7 +38,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The number of groups that one request asks about.
 const GROUPS_PER_ROUND: usize = 256;
 
-/// A leader stops if it has been held up for this time by a damaged entry that only a restart can repair.
+/// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The thread that repairs the log of a running server.
@@ -113,7 +115,7 @@ impl Repairs {
                     Progress::Underway => is_underway = true,
                     Progress::Waiting(reason) => waiting.push((group, reason)),
                     Progress::NeedsSnapshot { index, in_other_state } => {
-                        waiting.push((group, self.request_snapshot(group, index, in_other_state, &peers)));
+                        waiting.push((group, self.request_snapshot(group, index, in_other_state)));
                     }
                 }
             }
@@ -134,14 +136,13 @@ impl Repairs {
         self.cluster.context.metadata.mark_changed(group);
     }
 
-    /// Has the running node replace the damaged data with a snapshot of its own state, or else of another server's. Returns
+    /// Has the running node replace the damaged data with a snapshot of its own state, or stops it if it cannot. Returns
     /// what it waits for.
     fn request_snapshot(
         &mut self,
         group: GroupId,
         index: LogIndex,
         in_other_state: Option<(NodeId, u64)>,
-        peers: &dyn Peers,
     ) -> String {
         let Some(replica) = self.cluster.running_replica(group) else {
             return "its replica is starting or stopping".to_owned();
@@ -152,34 +153,45 @@ impl Repairs {
             return "it is making a snapshot to replace them".to_owned();
         }
         // The leader sends no snapshot, because this log matches its own.
-        if let Some((from, least)) =
-            in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least)
-        {
-            // The node refuses the pause while it still saves the copy of an earlier round.
-            if let Some(Outcome::Applied(pause)) =
-                block_on(timeout(PROBE_TIMEOUT, replica.node.pause_for_rebuild()))
-                && pause.after.0 < least
-                && let Ok(copy) = peers.snapshot(from, group, least)
-            {
-                self.snapshotting.insert(group);
-                block_on(timeout(PROBE_TIMEOUT, replica.node.rebuild(pause, copy)));
-            }
+        if let Some((from, _)) = in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least) {
+            self.stop_for_repair(&replica, index);
             return format!("it is fetching the state of {from}, which contains them");
         }
         let status = replica.node.status().core;
         // No follower can get this entry, so nothing is committed any more. A replica that is not running can discard it.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
-            self.cluster.extend_log(&replica);
+            self.extend_log(&replica);
         } else if blocks_commit && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
-            let reason = format!(
-                "entry {index} is damaged, and is in the log of no other server; start this server again to repair it"
-            );
-            replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
+            self.stop_for_repair(&replica, index);
         }
         format!(
             "no other server that answers has them, and a snapshot must wait until entry {index} is applied"
         )
+    }
+
+    /// Stops a replica whose damage can only be repaired while it does not run. It does not start again before that.
+    fn stop_for_repair(&self, replica: &Replica, index: LogIndex) {
+        if replica.group == GroupId::METADATA {
+            let reason =
+                format!("entry {index} of the metadata is damaged; start this server again to repair it");
+            replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
+        } else {
+            self.cluster.restart_replica(replica.group, || {});
+        }
+    }
+
+    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
+    fn extend_log(&self, replica: &Replica) {
+        let command = SessionCommand::PassTime.encode();
+        match replica.node.status().core.leader {
+            Some(leader) if leader != replica.id() => {
+                let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
+                block_on(self.cluster.call(leader, &request, PROBE_TIMEOUT));
+            }
+            // Without a leader, this wakes a replica that is quiesced.
+            _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),
+        }
     }
 
     fn report(&self, waiting: &[(GroupId, String)]) {

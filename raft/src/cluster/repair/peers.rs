@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    client::{Connection, ConnectionPool, Download},
+    client::{Connection, ConnectionPool},
     cluster::{PROBE_TIMEOUT, state_copy},
     consensus::{Entry, Membership, NodeId},
     group::GroupId,
@@ -28,7 +28,7 @@ pub(crate) struct RemotePeers<'a> {
     addresses: BTreeSet<String>,
     /// Where the servers have answered.
     found: RefCell<BTreeMap<NodeId, String>>,
-    /// The servers that others know to be lost. Before its main group runs, this one may not know that.
+    /// The servers that others know to be lost. Before its metadata run, this one may not know that.
     lost: RefCell<BTreeSet<u64>>,
 }
 
@@ -103,8 +103,7 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export> {
-        let request = Request::Repair(RepairRequest::Snapshot { group, least });
-        Download::of(self.connection(server)?, &request).and_then(state_copy::read)
+        state_copy::fetch(self.connection(server)?, group, least, false)
     }
 }
 

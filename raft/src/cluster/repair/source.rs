@@ -8,7 +8,7 @@ use crate::{
     group::GroupId,
     protocol::{ReplicaSummary, Response},
     replica::Replica,
-    runtime::{Consistency, Export, Outcome, open_checkpoint_marker},
+    runtime::{Consistency, Export, Outcome, is_checkpoint_marker},
     storage::DiskLog,
     task::{block_on, timeout},
     wire,
@@ -69,12 +69,19 @@ impl RepairSource {
         self,
         group: GroupId,
         least: u64,
+        is_chosen: bool,
         output: &mut dyn Write,
     ) -> Result<(), String> {
+        if is_chosen {
+            let (cluster, replica) =
+                self.cluster.as_ref().zip(self.replica(group)).ok_or("it runs no replica")?;
+            cluster.store_state(&replica, LogIndex(least))?;
+        }
         let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
         // The download must not keep the log open.
         drop(self);
-        let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least) {
+        let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
+        {
             Export::of(stored)
         } else {
             let export = replica.and_then(|replica| {
@@ -88,7 +95,7 @@ impl RepairSource {
     /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
         let snapshot = self.log.reader(group).ok()??.snapshot().ok()??;
-        matches!(open_checkpoint_marker(&snapshot.data), Ok(None)).then_some(snapshot)
+        matches!(is_checkpoint_marker(&snapshot.data), Ok(false)).then_some(snapshot)
     }
 
     fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {

@@ -187,8 +187,12 @@ impl Check<'_> {
         let slots: Vec<_> = cluster.slots.read().values().cloned().collect();
         let mut running = Vec::with_capacity(slots.len());
         for slot in slots {
-            let main = || (slot.group == GroupId::MAIN).then(|| Arc::clone(&cluster.main));
-            let Some(replica) = slot.replica().or_else(main) else { continue };
+            // After the end of the server, this says why it has stopped.
+            let last = || {
+                (slot.group == GroupId::MAIN && cluster.stop_reason().is_some())
+                    .then(|| cluster.main_replica())
+            };
+            let Some(replica) = slot.replica().or_else(last) else { continue };
             running.push(slot.group);
             if !self.replica(&slot.name, &replica, monitors.entry(slot.group).or_default()) {
                 self.impair(slot.group, own);
@@ -223,12 +227,12 @@ impl Check<'_> {
     /// Checks that this server can send to the leader of the main group. Each direction has its own connection, so a follower may
     /// still hear the heartbeats of a leader that gets none of its answers.
     fn leader_link(&mut self, timer: &mut StallTimer) {
-        let Cluster { context, main, .. } = self.cluster;
+        let context = &self.cluster.context;
         let is_connected = |leader: &NodeId| {
             *leader == context.server
                 || context.transport.as_ref().is_none_or(|transport| transport.is_connected(*leader))
         };
-        let leader = main.node.status().core.leader.filter(|leader| !is_connected(leader));
+        let leader = self.cluster.status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
             self.impair(GroupId::MAIN, context.server);
             let conditions = self.detect("", Kind::LeaderUnreachable);
@@ -278,23 +282,6 @@ impl Check<'_> {
             let (conditions, advice) =
                 (self.detect(&difference.group, Kind::ReplicasDiffer), verification::ADVICE);
             raise!(conditions, Kind::ReplicasDiffer, "a comparison has found that {difference}: {advice}");
-        }
-        for group in cluster.context.failures.suspended() {
-            let suspended = cluster.context.failures.suspended_in(group);
-            let effect = match (suspended.advance_time, suspended.begin_version) {
-                (true, true) => "no time passes and no new version begins",
-                (true, false) => "no time passes",
-                (false, true) => "no new version begins",
-                (false, false) => continue,
-            };
-            let Some(slot) = cluster.slot(group) else { continue };
-            let option = if slot.name.is_empty() { String::new() } else { format!(" --group {}", slot.name) };
-            raise!(
-                self.detect(&slot.name, Kind::Suspended),
-                Kind::Suspended,
-                "{effect} in {}, because such a call has failed and was skipped: correct the cause, then run `quorate resume{option}`",
-                cluster.describe(group)
-            );
         }
     }
 }

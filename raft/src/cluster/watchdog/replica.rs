@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     consensus::{NodeId, StateRole, Term},
-    group::{GroupId, server_of},
+    group::{GroupId, METADATA_NAME, server_of},
     health::{Condition, Kind, raise},
     replica::Replica,
     runtime::{Call, NodeStatus},
@@ -73,7 +73,7 @@ impl Check<'_> {
         reached: u64,
     ) -> bool {
         if let Some(reason) = &status.stopped {
-            self.impaired.is_server_impaired |= name.is_empty();
+            self.impaired.is_server_impaired |= name.is_empty() || name == METADATA_NAME;
             raise!(
                 self.detect(name, Kind::Stopped),
                 Kind::Stopped,
@@ -117,8 +117,9 @@ impl Check<'_> {
         // The leader may replace the end of the log by fewer entries.
         monitor.backlog =
             monitor.backlog.or(status.core.leader.map(|_| last)).map(|backlog| backlog.min(last));
-        // Without current metadata, the server does not know which groups it must run.
+        // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
+            && status.core.membership.contains(status.core.id)
             && self.cluster.context.metadata.is_current();
         let is_late = monitor.applied.observe(applied, status.core.hard_state.commit.0, self.time);
         if has_started && !is_late {

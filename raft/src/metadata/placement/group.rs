@@ -1,13 +1,13 @@
 //! The placement of one group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::replicas_for;
+use super::{Skip, replicas_for};
 use crate::{
     consensus::{Membership, NodeId},
-    group::{replica_on, server_of},
+    group::{describe_group, replica_on, server_of},
 };
 
 /// A group in the placement table.
@@ -16,6 +16,8 @@ pub(crate) struct Placement {
     pub(crate) name: String,
     /// The epoch of the group's fencing tokens.
     pub(crate) epoch: u64,
+    /// The [version](crate::Replicated::VERSION) of the state with which the group began.
+    pub(crate) version: u32,
     /// The desired number of replicas, if the application has chosen the servers. Otherwise the number depends on that
     /// of the servers.
     replica_count: Option<u32>,
@@ -39,6 +41,10 @@ pub(crate) struct Placement {
     pub(crate) generation: u64,
     /// Whether the group has its desired members.
     pub(crate) is_settled: bool,
+    /// The indexes of the commands that an operator has skipped.
+    pub(crate) skipped: BTreeSet<u64>,
+    /// Counts the attempts to skip a command that have ended. The promises of replicas hold for one round.
+    pub(crate) skip_round: u64,
 }
 
 impl Placement {
@@ -48,6 +54,7 @@ impl Placement {
         let mut placement = Self {
             name,
             epoch,
+            version: 1,
             replica_count: None,
             initial_members: Vec::new(),
             initial_learners: Vec::new(),
@@ -58,10 +65,20 @@ impl Placement {
             departed: BTreeMap::new(),
             generation: 0,
             is_settled: true,
+            skipped: BTreeSet::new(),
+            skip_round: 0,
         };
         on.iter().for_each(|server| placement.add_voter(*server));
         placement.replica_count =
             u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);
+        placement
+    }
+
+    /// Returns the placement of the main group, which has a voter on each server that may have one.
+    pub(super) fn everywhere(servers: &BTreeSet<u64>, epoch: u64) -> Self {
+        let mut placement = Self::new(String::new(), &Vec::from_iter(servers.iter().copied()), epoch);
+        placement.replica_count = Some(u32::MAX);
+        placement.begin();
         placement
     }
 
@@ -80,6 +97,8 @@ impl Placement {
         self.demoted.clear();
         self.leaving.clear();
         self.departed.clear();
+        // The restored log no longer has these commands, and may use their indexes again.
+        self.skipped.clear();
         self.begin();
     }
 
@@ -109,9 +128,9 @@ impl Placement {
         let from =
             if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
         format!(
-            "The group {} is moving{from} to {}. Check that these servers are running, and that their programs start the \
+            "The replicas of {} are moving{from} to {}. Check that these servers are running, and that their programs start the \
             group. Only if a majority of its replicas is lost for good, remove the group",
-            self.name,
+            describe_group(&self.name),
             names(&self.members)
         )
     }
@@ -210,6 +229,18 @@ impl Placement {
 
     fn unsettle(&mut self) {
         (self.generation, self.is_settled) = (self.generation + 1, false);
+    }
+
+    pub(super) fn skip(&mut self, skip: &Skip) {
+        if (skip.round, skip.generation) != (self.skip_round, self.generation) {
+            return;
+        }
+        self.skipped.insert(skip.index);
+        self.skip_round += 1;
+        // Such a replica may still apply the command, so it must never become a member again.
+        for node in self.leaving.extract_if(.., |node| skip.left.contains(node)).collect::<Vec<_>>() {
+            self.record_departure(node);
+        }
     }
 
     /// Records that the group has the desired members of this generation. If that is the latest one, the replicas in

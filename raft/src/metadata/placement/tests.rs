@@ -4,7 +4,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg32;
 
 use super::*;
-use crate::{consensus::Membership, group::replica_on, metadata::codec};
+use crate::{consensus::Membership, group::replica_on, util::codec};
 
 fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-const MAIN: GroupId = GroupId::MAIN;
+const MAIN: GroupId = GroupId::DEFAULT;
 const PAGE: usize = 4096;
 
 fn options(files: &Observed) -> DiskOptions {

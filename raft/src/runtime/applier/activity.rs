@@ -42,7 +42,7 @@ impl Activity {
 
     /// Records that the state machine contains the log up to `index`.
     pub(crate) fn on_applied(&self, index: LogIndex) {
-        self.last_applied.fetch_max(index.0, Ordering::Relaxed);
+        self.last_applied.store(self.last_applied().max(index).0, Ordering::Relaxed);
     }
 
     /// Returns the current call, and a number that grows whenever the state machine makes progress.

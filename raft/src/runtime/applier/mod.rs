@@ -6,7 +6,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
-pub(crate) mod supervisor;
+pub(crate) mod machine;
 mod time_slice;
 
 use std::{
@@ -21,11 +21,11 @@ use std::{
 use self::{
     activity::{Activity, Call},
     checkpoint::checkpoint_marker,
-    supervisor::Supervisor,
+    machine::{Machine, MachineStatus},
     time_slice::TimeSlice,
 };
 use super::{
-    driver::snapshots::{Export, SnapshotPlan, SnapshotTask, rebuild::RebuildJob},
+    driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
     error::{Part, StopReason},
     job_queue::JobQueue,
     request::{
@@ -37,9 +37,8 @@ use super::{
     thread_role::{THREAD_ROLE, ThreadRole},
 };
 use crate::{
-    consensus::{Entries, EntryId, LogIndex, Membership, SnapshotData, SnapshotWriter, StorageError},
+    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, SnapshotWriter, StorageError},
     env::sync::Mutex,
-    state_machine::{SessionUsage, StateError, StateMachine},
     util::resource_errors::lacks_descriptor,
 };
 
@@ -53,8 +52,6 @@ pub(crate) enum ApplyJob {
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
     /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
     Restore { last: EntryId, data: SnapshotData },
-    /// Replace a wrong state with a copy from another node. The copy contains some of the entries in later jobs.
-    Rebuild(Box<RebuildJob>),
     /// Begin a snapshot of the current state.
     BeginSnapshot(Box<SnapshotPlan>),
     /// Make the commits of a state machine that stores its state itself durable.
@@ -69,12 +66,8 @@ pub(crate) type Queries = Box<dyn Any + Send>;
 pub(crate) struct ApplyReport {
     /// The index of the last entry that the state machine contains, if it has changed.
     pub(crate) applied: Option<LogIndex>,
-    /// See [`StateMachine::epoch`](crate::StateMachine::epoch).
-    pub(crate) epoch: u64,
-    /// See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline). Like the next field, it is set only together with `applied`.
-    pub(crate) next_deadline: Option<Duration>,
-    /// See [`StateMachine::session_usage`](crate::StateMachine::session_usage).
-    pub(crate) session_usage: Option<SessionUsage>,
+    /// The status of the state machine. It is set only together with `applied`.
+    pub(crate) status: MachineStatus,
     /// Why the applier is halted, if it is.
     pub(crate) failure: Option<Arc<Failure>>,
     pub(crate) entries: u64,
@@ -99,7 +92,7 @@ pub(crate) struct Waiters {
 }
 
 /// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
-pub(crate) struct Applier<S: StateMachine> {
+pub(crate) struct Applier<S: Machine> {
     state_machine: S,
     pub(super) waiters: Arc<Mutex<Waiters>>,
     /// The entries for which there was no time yet.
@@ -110,23 +103,12 @@ pub(crate) struct Applier<S: StateMachine> {
     outcomes: Vec<(LogIndex, Outcome<S::Response>)>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
-    /// The last entry that the state machine contains. Entries up to here may still come after a start or a rebuild,
-    /// and are skipped.
+    /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
     contains: EntryId,
-    /// How much of that is safe, if the state machine stores its state itself.
-    durability: Durability,
+
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
-    supervisor: Option<Box<dyn Supervisor<S>>>,
-}
-
-/// How far the latest changes have come on their way to the disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Durability {
-    Applied,
-    Committed,
-    Synced,
 }
 
 /// An [`Applier`] with a state machine of any type.
@@ -143,7 +125,7 @@ pub(crate) trait AnyApplier: Send {
     fn has_backlog(&self) -> bool;
 }
 
-impl<S: StateMachine> AnyApplier for Applier<S> {
+impl<S: Machine> AnyApplier for Applier<S> {
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
         let end = catch_unwind(AssertUnwindSafe(|| self.run_slice(queue, slice)));
         self.activity.end();
@@ -158,12 +140,9 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
     }
 }
 
-impl<S: StateMachine> Applier<S> {
+impl<S: Machine> Applier<S> {
     /// `contains` is the last entry that the state machine has stored itself.
     pub(crate) fn new(state_machine: S, contains: EntryId) -> Self {
-        // The previous process may have ended between a commit and its sync.
-        let durability =
-            if contains.index > LogIndex::ZERO { Durability::Committed } else { Durability::Synced };
         let activity = Arc::<Activity>::default();
         activity.on_applied(contains.index);
         Self {
@@ -174,10 +153,8 @@ impl<S: StateMachine> Applier<S> {
             outcomes: Vec::new(),
             applying: None,
             contains,
-            durability,
             activity,
             is_in_batch: false,
-            supervisor: None,
         }
     }
 
@@ -203,10 +180,9 @@ impl<S: StateMachine> Applier<S> {
             self.apply(&mut for_entries, &mut report)?;
         }
         self.end_batch(&mut report)?;
-        (report.epoch, report.failure) = (self.state_machine.epoch(), self.halt().cloned());
-        if report.applied.is_some() && report.failure.is_none() {
-            (report.next_deadline, report.session_usage) =
-                (self.state_machine.next_deadline(), self.state_machine.session_usage());
+        report.failure = self.state_machine.failure().cloned();
+        if report.applied.is_some() {
+            report.status = self.state_machine.status();
         }
         Ok(report)
     }
@@ -227,12 +203,12 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::Export { last, membership, waiter } => {
                 self.waiters.lock().current = Some(waiter);
                 self.begin(Call::Snapshot, report)?;
-                let outcome = match self.halt().map(|failure| failure.index) {
+                let outcome = match self.state_machine.failure().map(|failure| failure.index) {
                     Some(index) => Outcome::refused(RefusalReason::StateMachineFailed { index }, None),
                     None => Outcome::Applied(Export {
                         last,
                         membership: *membership,
-                        write: self.copy(last, S::export)?,
+                        write: self.copy(last, true)?,
                     }),
                 };
                 report.answers += 1;
@@ -246,11 +222,6 @@ impl<S: StateMachine> Applier<S> {
                 }
                 report.applied = Some(last.index);
             }
-            ApplyJob::Rebuild(job) => {
-                self.begin(Call::Restore, report)?;
-                self.restore(job.snapshot.last, &job.snapshot.data, report)?;
-                job.completion.complete(Outcome::Applied(Ok(())));
-            }
             ApplyJob::BeginSnapshot(plan) => {
                 self.begin(Call::Snapshot, report)?;
                 let write = self.begin_snapshot(&plan)?;
@@ -258,7 +229,7 @@ impl<S: StateMachine> Applier<S> {
             }
             ApplyJob::Sync => {
                 self.begin(Call::Sync, report)?;
-                self.sync()?;
+                self.state_machine.sync()?;
             }
         }
         Ok(())
@@ -285,63 +256,37 @@ impl<S: StateMachine> Applier<S> {
         report: &mut ApplyReport,
     ) -> Result<(), StopReason> {
         let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
-        self.state_machine.restore(&mut *contents)?;
-        (self.contains, self.durability) = (last, Durability::Applied);
-        self.on_loaded(last.index);
-        self.sync()?;
+        self.state_machine.restore(last, &mut *contents)?;
+        self.contains = last;
+        self.state_machine.sync()?;
         self.activity.on_applied(last.index);
         report.restored += 1;
-        Ok(())
-    }
-
-    /// If the state machine stores its state itself, has it commit what was applied.
-    fn commit(&mut self) -> Result<(), StateError> {
-        if self.durability == Durability::Applied && self.state_machine.is_durable() && self.halt().is_none()
-        {
-            checkpoint::commit(&mut self.state_machine, self.contains)?.require_done()?;
-            self.durability = Durability::Committed;
-        }
-        Ok(())
-    }
-
-    /// If the state machine stores its state itself, has it make everything durable that was applied.
-    fn sync(&mut self) -> Result<(), StateError> {
-        self.commit()?;
-        if self.durability == Durability::Committed && self.halt().is_none() {
-            self.state_machine.sync()?;
-            self.durability = Durability::Synced;
-        }
         Ok(())
     }
 
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
     /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
-        if self.halt().is_some() {
+        if self.state_machine.failure().is_some() {
             // The driver did not know of the failure yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
         }
         if self.state_machine.is_durable() && !plan.is_copy() {
-            self.sync()?;
-            // If the log has lost entries, the state may be ahead of `plan.last`, and so is the data for the checkpoint
-            // marker.
-            let is_ahead = plan.last < self.contains;
-            let rest: SnapshotWriter =
-                if is_ahead { Box::new(|_| Ok(())) } else { self.state_machine.checkpoint_marker() };
-            return Ok(checkpoint_marker(rest));
+            self.state_machine.sync()?;
+            return Ok(checkpoint_marker());
         }
-        self.copy(plan.last, S::snapshot)
+        self.copy(plan.last, false)
     }
 
     /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
     /// itself, it syncs first, so that its files contain the whole state.
-    fn copy(&mut self, last: EntryId, begin: fn(&S) -> SnapshotWriter) -> Result<SnapshotWriter, StopReason> {
+    fn copy(&mut self, last: EntryId, is_backup: bool) -> Result<SnapshotWriter, StopReason> {
         if last < self.contains {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
-        self.sync()?;
-        Ok(begin(&self.state_machine))
+        self.state_machine.sync()?;
+        Ok(self.state_machine.snapshot(is_backup))
     }
 
     /// Applies entries of the backlog until the slice is over.
@@ -374,7 +319,22 @@ impl<S: StateMachine> Applier<S> {
             }
         }
         self.applying = None;
-        report.applied.map_or(Ok(()), |last| self.end_entries(last))
+        Ok(())
+    }
+
+    /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply it after a restart.
+    fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
+        debug_assert!(self.applying < Some(entry.id.index), "entries are applied in the order of the log");
+        self.applying = Some(entry.id.index);
+        let response = self.state_machine.apply(entry)?;
+        let failed_at = self.state_machine.failure().map(|failure| failure.index);
+        if failed_at.is_none() {
+            self.contains = entry.id;
+            // This also shows that a long batch makes progress.
+            self.activity.on_applied(entry.id.index);
+        }
+        let index = failed_at.unwrap_or_default();
+        Ok(response.map_or(Outcome::Unknown(UnknownReason::StateMachineFailed { index }), Outcome::Applied))
     }
 
     /// Ends the batch, and then passes the responses to the clients.
@@ -382,11 +342,7 @@ impl<S: StateMachine> Applier<S> {
         if !std::mem::take(&mut self.is_in_batch) {
             return Ok(());
         }
-        if self.halt().is_none() {
-            self.state_machine.end_batch();
-        }
-        // Reads of a state on disk see only what is committed, so commit before any client is answered.
-        self.commit()?;
+        self.state_machine.end_batch()?;
         report.batches += 1;
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
         // Release the lock before the clients get their outcomes, because a callback may take long.

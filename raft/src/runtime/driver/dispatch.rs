@@ -11,11 +11,12 @@ use crate::{
         applier::{
             Applier, ApplyJob, ApplyReport,
             activity::{Activity, Call},
+            machine::Machine,
         },
         request::batch::Waiter,
         status::failure::Failure,
     },
-    state_machine::{SessionUsage, StateMachine},
+    state_machine::SessionUsage,
 };
 
 /// The time, in election timeouts, for which a leader's state machine may make no progress although it has work.
@@ -31,11 +32,11 @@ pub(crate) struct Dispatch {
     pub(crate) last: EntryId,
     /// The index of the last entry that the state machine contains, as of the applier's last report.
     pub(crate) applied: LogIndex,
-    /// Why the applier is [halted](crate::runtime::applier::supervisor), if it is.
+    /// Why the applier is [halted](crate::runtime::applier::machine), if it is.
     pub(super) failure: Option<Arc<Failure>>,
-    /// See [`StateMachine::session_usage`].
+
     pub(super) session_usage: Option<SessionUsage>,
-    /// Whether the state machine [stores its state itself](StateMachine::is_durable).
+    /// Whether the state machine [stores its state itself](Machine::is_durable).
     pub(super) is_durable: bool,
     /// If it does: the number of ticks since it got the first entries that it has not been told to sync.
     unsynced_ticks: Option<u32>,
@@ -46,14 +47,14 @@ pub(crate) struct Dispatch {
 
 impl Dispatch {
     /// `applied` is the last entry that the state machine contains at the start.
-    pub(super) fn new<S: StateMachine>(applier: &Applier<S>, applied: EntryId) -> Self {
+    pub(super) fn new<S: Machine>(applier: &Applier<S>, applied: EntryId) -> Self {
         let is_durable = applier.state_machine().is_durable();
         Self {
             jobs: Vec::new(),
             last: applied,
             applied: applied.index,
-            failure: applier.halt().cloned(),
-            session_usage: applier.state_machine().session_usage(),
+            failure: None,
+            session_usage: applier.state_machine().status().session_usage,
             is_durable,
             // The previous process may have ended between a commit and its sync.
             unsynced_ticks: is_durable.then_some(0),
@@ -96,7 +97,7 @@ impl Dispatch {
         if let Some(index) = report.applied {
             debug_assert!(index >= self.applied, "the applied index never decreases");
             debug_assert!(index <= self.last.index, "the applier reports only entries that it was given");
-            (self.applied, self.session_usage) = (index, report.session_usage);
+            (self.applied, self.session_usage) = (index, report.status.session_usage);
         }
     }
 

@@ -1,5 +1,4 @@
-//! Measures the log's time with the leader's monotonic clock, for state machines that [measure
-//! time](StateMachine::time_command).
+//! Measures the log's time with the leader's monotonic clock, for state machines that measure time.
 //!
 //! The leader writes a [`Timestamp`] into each command that it adds to the log. The state machine adds up the
 //! differences between them.
@@ -14,7 +13,8 @@
 //! **It falls behind only a little.** A node counts while it knows a leader, also as a follower. So a change of leader
 //! loses the time without a leader, and the time that the last command needed to reach the new leader. If that node was
 //! down or cut off meanwhile, the loss is limited by the [timestamps](REFRESH_MIN) that a leader writes while no command
-//! comes.
+//! comes. While the state waits for a time, a leader also writes one when it is elected and when it stops. Otherwise servers that
+//! are restarted more often than that would never let time pass.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use crate::{
     consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
-    state_machine::{StateMachine, Timestamp},
+    state_machine::Timestamp,
 };
 
 /// The shortest interval at which a leader writes timestamps while no command comes.
@@ -35,7 +35,7 @@ const REFRESH_DIVISOR: u32 = 10;
 /// The clock with which a node measures the log's time. It stands still while the node knows no leader.
 pub(crate) struct LogClock {
     stamp: fn(Bytes, Timestamp) -> Bytes,
-    time_command: fn() -> Option<Bytes>,
+    time_command: fn() -> Bytes,
     /// The last reading of the machine's monotonic clock.
     read_at: Duration,
     has_leader: bool,
@@ -49,17 +49,16 @@ pub(crate) struct LogClock {
     origin: (Term, Duration),
     /// When this node has last stamped a command of a client, or the leader has changed.
     last_request: Duration,
-    /// See [`StateMachine::next_deadline`]. It counts from the last command that was applied.
+    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline). It counts from the last command that was applied.
     next_deadline: Option<Duration>,
 }
 
 impl LogClock {
-    /// Returns the clock for a node with the state machine `S`, or `None` if that does not measure time.
-    pub(super) fn of<S: StateMachine>() -> Option<Self> {
-        S::time_command()?;
-        Some(Self {
-            stamp: S::stamp,
-            time_command: S::time_command,
+    /// `stamp` writes a timestamp into a command, in place of any other. `time_command` returns a command that only carries one.
+    pub(crate) fn new(stamp: fn(Bytes, Timestamp) -> Bytes, time_command: fn() -> Bytes) -> Self {
+        Self {
+            stamp,
+            time_command,
             read_at: Duration::ZERO,
             has_leader: false,
             now: Duration::ZERO,
@@ -68,7 +67,7 @@ impl LogClock {
             origin: (Term::ZERO, Duration::ZERO),
             last_request: Duration::ZERO,
             next_deadline: None,
-        })
+        }
     }
 
     /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived, and before it is
@@ -140,13 +139,23 @@ impl LogClock {
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
     pub(super) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Until the whole log is applied, `next_deadline` may be out of date.
-        if raw.role() == StateRole::Leader
-            && applied >= self.last_index
-            && self.until_time_command().is_zero()
-            && let Some(command) = (self.time_command)()
-        {
-            // If the proposal is refused, the next tick tries again.
-            let _proposed = raw.propose(self.stamped(raw.hard_state().term, command));
+        let is_first = self.origin.0 != raw.hard_state().term && self.next_deadline.is_some();
+        if applied >= self.last_index && (is_first || self.until_time_command().is_zero()) {
+            self.propose_time(raw);
+        }
+    }
+
+    /// Adds the time that this node has counted to the log before it stops, if the state waits for a time.
+    pub(crate) fn before_hand_over(&mut self, raw: &mut RawNode) {
+        if self.next_deadline.is_some() {
+            self.propose_time(raw);
+        }
+    }
+
+    fn propose_time(&mut self, raw: &mut RawNode) {
+        if raw.role() == StateRole::Leader {
+            // If the proposal is refused, the next timestamp includes this time.
+            let _proposed = raw.propose(self.stamped(raw.hard_state().term, (self.time_command)()));
         }
     }
 

@@ -32,7 +32,7 @@ use self::{
     writes::Writes,
 };
 use super::{
-    applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, supervisor::Supervisor},
+    applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
     error::StartError,
     options::Options,
     status::NodeStatus,
@@ -43,11 +43,7 @@ use crate::{
     },
     group::GroupId,
     health::Conditions,
-    state_machine::StateMachine,
 };
-
-/// A state machine, and what handles its failures. Without a supervisor, a failure stops the node.
-pub(crate) type Supervised<S> = (S, Option<Box<dyn Supervisor<S>>>);
 
 /// A [`RawNode`] together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
 ///
@@ -70,13 +66,13 @@ pub(crate) struct Driver {
     pub(super) snapshots: Snapshots,
     pub(super) contacts: Contacts,
     pub(super) guards: GuardIssuer,
-    /// `None` unless the state machine [measures time](StateMachine::time_command).
+    /// `None` unless the state machine [measures time](Machine::log_clock).
     pub(super) log_clock: Option<LogClock>,
 }
 
 impl Driver {
     /// Opens a node with the state that is in `storage`. If there is a snapshot, the state machine is restored from it,
-    /// unless it [stores its state itself](StateMachine::is_durable) and that contains as much.
+    /// unless it [stores its state itself](Machine::is_durable) and that contains as much.
     ///
     /// # Errors
     /// [`StartError`] if the options or the configuration are not valid, or the storage cannot be read or is
@@ -84,10 +80,10 @@ impl Driver {
     ///
     /// # Panics
     /// If the state machine panics while it is restored.
-    pub(crate) fn open<S: StateMachine>(
+    pub(crate) fn open<S: Machine>(
         mut config: Config,
         options: Options,
-        (mut state_machine, supervisor): Supervised<S>,
+        mut state_machine: S,
         storage: &impl StorageWriter,
         conditions: Conditions,
     ) -> Result<(Self, Applier<S>), StartError> {
@@ -103,15 +99,16 @@ impl Driver {
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
         let index = raw.status().applied;
         let applied = EntryId { term: log.term(index)?, index };
-        let guards = GuardIssuer::new(&context, state_machine.epoch());
-        let mut applier = Applier::new(state_machine, contains);
+        let guards = GuardIssuer::new(&context, state_machine.status().epoch);
+        let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
+        let applier = Applier::new(state_machine, contains);
         applier.activity.on_applied(index);
-        applier.supervise(supervisor, index);
+
         let driver = Self {
             outbox: Vec::new(),
-            writes: Writes::new(storage.waits_for_device()),
+            writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
             dispatch: Dispatch::new(&applier, applied),
-            proposals: Proposals::new(applied, S::check),
+            proposals: Proposals::new(applied, check),
             reads: Reads::default(),
             membership: MembershipChanges::new(raw.hard_state().commit),
             transfers: Transfers::default(),
@@ -124,7 +121,7 @@ impl Driver {
             ),
             contacts: Contacts::default(),
             guards,
-            log_clock: LogClock::of::<S>(),
+            log_clock,
             raw,
             context,
         };
@@ -169,11 +166,11 @@ impl Driver {
         let counters = &mut self.context.counters;
         counters.entries_applied += report.entries;
         counters.snapshots_restored += report.restored;
-        self.guards.learn_epoch(report.epoch);
+        self.guards.learn_epoch(report.status.epoch);
         self.proposals.dispatched -= report.responses;
         self.reads.dispatched -= report.answers;
         if let Some(clock) = self.log_clock.as_mut().filter(|_| report.applied.is_some()) {
-            clock.on_applied(report.next_deadline);
+            clock.on_applied(report.status.next_deadline);
         }
         self.snapshots.on_applied(&mut report, &self.dispatch);
         self.dispatch.on_applied(report);

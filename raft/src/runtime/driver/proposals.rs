@@ -15,16 +15,15 @@ use crate::{
         StateRole, Term,
     },
     health::{Kind, raise},
-    runtime::request::{
-        batch::Waiter,
-        outcome::{Outcome, Refusal, RefusalReason},
-        ticket::Completion,
+    runtime::{
+        applier::machine::Check,
+        request::{
+            batch::Waiter,
+            outcome::{Outcome, Refusal, RefusalReason},
+            ticket::Completion,
+        },
     },
-    state_machine::UnknownCommand,
 };
-
-/// The function [`StateMachine::check`](crate::StateMachine::check) of a node's state machine.
-pub(crate) type Check = fn(&Bytes) -> Result<(), UnknownCommand>;
 
 /// One or more commands that a client has proposed together.
 pub(crate) struct Proposal {

@@ -30,6 +30,8 @@ pub(crate) struct Writes {
     unwritten: Option<HardState>,
     /// Whether a write of only the commit index is postponed, because it would wake another thread.
     pub(super) defers_commit_writes: bool,
+    /// See [`Overrides::syncs_commit_index`](crate::overrides::Overrides::syncs_commit_index).
+    syncs_commit_index: bool,
     /// `None` while there is room.
     out_of_space: Option<OutOfSpace>,
 }
@@ -45,8 +47,8 @@ struct OutOfSpace {
 }
 
 impl Writes {
-    pub(super) fn new(defers_commit_writes: bool) -> Self {
-        Self { defers_commit_writes, ..Self::default() }
+    pub(super) fn new(defers_commit_writes: bool, syncs_commit_index: bool) -> Self {
+        Self { defers_commit_writes, syncs_commit_index, ..Self::default() }
     }
 
     /// Has the writer write the snapshot, the entries and the hard state of `ready`.
@@ -61,6 +63,8 @@ impl Writes {
             Some(_) | None => self.pending.push_back((ready.number, ready.must_sync)),
         }
         ready.hard_state = ready.hard_state.or(self.unwritten.take());
+        // Nothing waits for this sync.
+        ready.must_sync |= self.syncs_commit_index && ready.hard_state.is_some();
         if ready.must_sync || (ready.hard_state.is_some() && !self.defers_commit_writes) {
             self.jobs.push(WriteJob::Write(ready));
         } else {

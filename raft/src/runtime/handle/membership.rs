@@ -17,10 +17,9 @@ use crate::{
             ticket::Ticket,
         },
     },
-    state_machine::StateMachine,
 };
 
-impl<S: StateMachine> Handle<S> {
+impl<S> Handle<S> {
     /// Proposes a single change of membership. Only the leader accepts it. The ticket completes when the change is
     /// [settled](crate::RawNode::settled), with the membership that is active then. If the leader leaves a joint configuration
     /// by itself, that is part of the change. If it loses its leadership meanwhile, the outcome is

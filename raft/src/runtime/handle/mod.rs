@@ -10,14 +10,7 @@ use bytes::Bytes;
 use self::status_changes::StatusChanges;
 use super::{
     applier::activity::Call,
-    driver::{
-        proposals::Proposal,
-        reads::Read,
-        snapshots::{
-            Export,
-            rebuild::{Pause, RebuildRequest},
-        },
-    },
+    driver::{proposals::Proposal, reads::Read, snapshots::Export},
     error::StopReason,
     event::{Control, Event, PeerEvent, Request},
     leadership::LeadershipChanges,
@@ -44,16 +37,12 @@ use crate::{
 /// node.
 ///
 /// No method blocks, except for those that take a timeout. A request returns a [`Ticket`] for its outcome.
-pub struct Handle<S: StateMachine> {
+pub struct Handle<S> {
     pub(super) shared: Arc<Shared>,
     state_machine: PhantomData<fn(S)>,
 }
 
 impl<S: StateMachine> Handle<S> {
-    pub(super) const fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, state_machine: PhantomData }
-    }
-
     /// Proposes a command. A follower forwards it to the leader.
     ///
     /// If no leader is known, the command is refused at once or waits for a leader, depending on
@@ -127,6 +116,12 @@ impl<S: StateMachine> Handle<S> {
     ) -> Ticket<Vec<S::Answer>> {
         self.query_batch(queries.into_iter().collect(), consistency, Outcomes::all)
     }
+}
+
+impl<S> Handle<S> {
+    pub(super) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, state_machine: PhantomData }
+    }
 
     /// Copies the whole state, for example for a backup. The copy includes the effect of every command that any client
     /// knew to be applied before this call. This works on followers too.
@@ -183,7 +178,7 @@ impl<S: StateMachine> Handle<S> {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
-        Metrics::new(self.shared.id, Arc::new(self.clone()), added)
+        Metrics::new(self.shared.id, Arc::new(Handle::<()>::new(Arc::clone(&self.shared))), added)
     }
 
     /// Returns the reason why the node has stopped, or `None` while it is running.
@@ -192,11 +187,12 @@ impl<S: StateMachine> Handle<S> {
         self.shared.stop_reason()
     }
 
-    fn propose_batch<R: Send + 'static>(
+    /// `T` must be the type of the state machine's responses.
+    pub(crate) fn propose_batch<T: Send + 'static, R: Send + 'static>(
         &self,
         commands: Vec<Bytes>,
         term: Option<Term>,
-        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+        convert: fn(Outcomes<T>) -> Outcome<R>,
     ) -> Ticket<R> {
         let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
         // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
@@ -210,11 +206,12 @@ impl<S: StateMachine> Handle<S> {
         ticket
     }
 
-    fn query_batch<R: Send + 'static>(
+    /// `Q` and `T` must be the types of its queries and answers.
+    pub(crate) fn query_batch<Q: Send + 'static, T: Send + 'static, R: Send + 'static>(
         &self,
-        queries: Vec<S::Query>,
+        queries: Vec<Q>,
         consistency: Consistency,
-        convert: fn(Outcomes<S::Answer>) -> Outcome<R>,
+        convert: fn(Outcomes<T>) -> Outcome<R>,
     ) -> Ticket<R> {
         let (waiter, ticket) = self.waiter(queries.len(), |metrics| &metrics.queries, convert);
         if let Some(waiter) = waiter {
@@ -255,23 +252,9 @@ impl<S: StateMachine> Handle<S> {
 }
 
 /// What a server needs from its nodes.
-impl<S: StateMachine> Handle<S> {
+impl<S> Handle<S> {
     pub(crate) fn id(&self) -> NodeId {
         self.shared.id
-    }
-
-    /// Returns a handle to the same node that names another state machine with the same responses and queries. Code that
-    /// uses it is compiled only once for all such state machines.
-    pub(crate) fn cast<T>(self) -> Handle<T>
-    where
-        T: StateMachine<Response = S::Response, Query = S::Query, Answer = S::Answer>,
-    {
-        Handle::new(self.shared)
-    }
-
-    /// Like [`propose_all`](Self::propose_all), but returns the responses even if only some commands have one.
-    pub(crate) fn propose_each(&self, commands: Vec<Bytes>) -> Ticket<Vec<Option<S::Response>>> {
-        self.propose_batch(commands, None, Outcomes::each)
     }
 
     /// Like [`export`](Self::export). `consistency` says how current the copy must be.
@@ -291,22 +274,8 @@ impl<S: StateMachine> Handle<S> {
     /// Returns whether the stored snapshot contains the entries up to `last`. If this `is_first`, the node makes such a
     /// snapshot, and removes these entries from its log.
     pub(crate) fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
-        self.rebuild_step(|completion| RebuildRequest::Discard { last, is_first, completion })
-    }
-
-    /// Keeps the node from applying entries, until the result is passed to [`rebuild`](Self::rebuild) or dropped.
-    pub(crate) fn pause_for_rebuild(&self) -> Ticket<Pause> {
-        self.rebuild_step(RebuildRequest::Pause)
-    }
-
-    /// Replaces the state durably with `copy`. After an error, the node continues with the state that it had.
-    pub(crate) fn rebuild(&self, pause: Pause, copy: Export) -> Ticket<Result<(), String>> {
-        self.rebuild_step(|completion| RebuildRequest::Replace(pause, Box::new(copy), completion))
-    }
-
-    fn rebuild_step<T>(&self, request: impl FnOnce(Completion<T>) -> RebuildRequest) -> Ticket<T> {
         let (completion, ticket) = self.ticket();
-        self.shared.to_loop.control(Control::Rebuild(request(completion)));
+        self.shared.to_loop.control(Control::DiscardLog { last, is_first, completion });
         ticket
     }
 
@@ -345,6 +314,11 @@ impl<S: StateMachine> Handle<S> {
         self.shared.addresses.get_or_init(|| Box::new(addresses));
     }
 
+    /// Adds the metrics that all nodes of the [`Host`](crate::runtime::Host) share.
+    pub(crate) fn describe_host(&self, page: &mut Page<'_>) {
+        self.shared.metrics.describe(page);
+    }
+
     /// Returns totals since the node was started, for all nodes of its [`Host`](crate::runtime::Host) together.
     pub(crate) fn totals(&self) -> Totals {
         self.shared.metrics.totals()
@@ -363,7 +337,7 @@ impl<S: StateMachine> Handle<S> {
 }
 
 /// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none of the reports.
-impl<S: StateMachine> Inbox for Handle<S> {
+impl<S: 'static> Inbox for Handle<S> {
     fn deliver(&self, envelope: Envelope) {
         self.shared.deliver(PeerEvent::Message(envelope));
     }
@@ -381,20 +355,20 @@ impl<S: StateMachine> Inbox for Handle<S> {
     }
 }
 
-impl<S: StateMachine> MetricSource for Handle<S> {
+impl<S: 'static> MetricSource for Handle<S> {
     fn describe(&self, page: &mut Page<'_>) {
         self.status().describe(page);
-        self.shared.metrics.describe(page);
+        self.describe_host(page);
     }
 }
 
-impl<S: StateMachine> Clone for Handle<S> {
+impl<S> Clone for Handle<S> {
     fn clone(&self) -> Self {
         Self::new(Arc::clone(&self.shared))
     }
 }
 
-impl<S: StateMachine> fmt::Debug for Handle<S> {
+impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("status", &self.status()).finish()
     }

@@ -24,11 +24,22 @@ use crate::runtime::{shared::Shared, status::NodeStatus};
 pub struct StatusChanges {
     node: Arc<Shared>,
     last: Option<NodeStatus>,
+    /// Returns the status that a server reports, and the changes of its current replica, which may be restarted.
+    server: Option<Box<ServerStatus>>,
 }
+
+type ServerStatus = dyn Fn() -> (NodeStatus, StatusChanges) + Send + Sync;
+
+/// How often a server's status is checked while its replica is being restarted.
+const RESTART_INTERVAL: Duration = Duration::from_millis(100);
 
 impl StatusChanges {
     pub(crate) fn new(node: Arc<Shared>) -> Self {
-        Self { node, last: None }
+        Self { node, last: None, server: None }
+    }
+
+    pub(crate) fn of_server(server: impl Fn() -> (NodeStatus, Self) + Send + Sync + 'static) -> Self {
+        Self { node: server().1.node, last: None, server: Some(Box::new(server)) }
     }
 
     /// Returns the status if something important has changed since the last call. Does not block.
@@ -36,7 +47,11 @@ impl StatusChanges {
         if self.has_ended() {
             return None;
         }
-        let status = self.node.status();
+        let (status, node) = match self.server.as_ref().map(|server| server()) {
+            Some((status, changes)) => (status, changes.node),
+            None => (self.node.status(), Arc::clone(&self.node)),
+        };
+        self.node = node;
         if self.last.as_ref().is_some_and(|last| !status.differs_from(last)) {
             return None;
         }
@@ -53,10 +68,18 @@ impl Iterator for StatusChanges {
     type Item = NodeStatus;
 
     fn next(&mut self) -> Option<NodeStatus> {
-        let node = Arc::clone(&self.node);
-        node.notifier.wait_for(|| match self.try_next() {
-            None if !self.has_ended() => ControlFlow::Continue(Duration::MAX),
-            change => ControlFlow::Break(change),
-        })
+        loop {
+            let node = Arc::clone(&self.node);
+            let end = node.notifier.wait_for(|| match self.try_next() {
+                None if self.has_ended() => ControlFlow::Break(Some(None)),
+                None if !Arc::ptr_eq(&node, &self.node) => ControlFlow::Break(None),
+                None if node.stop_reason().is_some() => ControlFlow::Continue(RESTART_INTERVAL),
+                None => ControlFlow::Continue(Duration::MAX),
+                change => ControlFlow::Break(Some(change)),
+            });
+            if let Some(change) = end {
+                return change;
+            }
+        }
     }
 }

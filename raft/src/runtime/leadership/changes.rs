@@ -59,6 +59,11 @@ impl LeadershipChanges {
     pub fn try_next(&mut self) -> Option<LeadershipChange> {
         next_change(&mut self.held, self.node.guard(), self.node.clock, self.node.clock.now())
     }
+
+    /// Returns whether there will be no more changes.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.held.is_none() && self.node.stop_reason().is_some()
+    }
 }
 
 impl Iterator for LeadershipChanges {

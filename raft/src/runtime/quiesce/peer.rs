@@ -52,7 +52,7 @@ impl Peer {
             heard: None,
             sent: 0,
             updates: BTreeMap::new(),
-            next_group: GroupId::MAIN,
+            next_group: GroupId::DEFAULT,
         }
     }
 

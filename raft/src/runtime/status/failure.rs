@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::group::describe_group;
+
 /// Why a replica on a [`Server`](crate::Server) no longer applies commands: its state has panicked or returned an error. The
 /// replica still stores the log and votes. [The guide](crate::guide::failures) says how to continue, and so does the text
 /// that this type prints.
@@ -22,9 +24,7 @@ pub struct Failure {
     /// - `panic` or `error`: the method has panicked, or has returned an error;
     /// - `unknown command`: this program cannot decode the command;
     /// - `abort`: the process has ended during this call several times;
-    /// - `promise`: the replica had failed here before it was restarted, and awaits the outcome of a
-    ///   [skip](crate::client::Admin::skip);
-    /// - `diverged`: the replica has made this call, but the group has skipped it.
+    /// - `promise`: the replica awaits the outcome of a [skip](crate::client::Admin::skip).
     pub cause: String,
     /// The message of the panic or the error.
     pub message: String,
@@ -39,16 +39,13 @@ impl Failure {
     pub(crate) const UNKNOWN_COMMAND: &str = "unknown command";
     pub(crate) const ABORT: &str = "abort";
     pub(crate) const PROMISE: &str = "promise";
-    pub(crate) const DIVERGED: &str = "diverged";
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { group, index, method, cause, message, .. } = self;
-        let (name, option) = match group.as_str() {
-            "" => ("the main group".to_owned(), String::new()),
-            group => (format!("the group {group}"), format!(" --group {group}")),
-        };
+        let name = describe_group(group);
+        let option = if group.is_empty() { String::new() } else { format!(" --group {group}") };
         write!(f, "this replica of {name} has stopped applying at index {index} of the log: ")?;
         let skip = format!("run `quorate skip {index}{option}` if all replicas have failed there");
         match cause.as_str() {
@@ -56,8 +53,13 @@ impl fmt::Display for Failure {
                 f,
                 "it cannot decode the command ({message}). Update this server to a program that knows the command, or {skip}"
             ),
-            Self::PROMISE => write!(f, "{message}. It continues by itself when the group has a leader"),
-            Self::DIVERGED => write!(f, "{message}. It is rebuilt by itself when another replica works"),
+            Self::PROMISE => {
+                write!(f, "{message}. It continues by itself when a majority of the servers is running")
+            }
+            _ if method != "apply" => write!(
+                f,
+                "`{method}` has failed ({cause}: {message}). Correct the cause and restart this server"
+            ),
             _ => write!(
                 f,
                 "`{method}` has failed ({cause}: {message}). Correct the cause and restart this server, or {skip}"

@@ -84,7 +84,7 @@ mod tests {
     fn a_name_is_read_back_as_what_it_was() {
         let directory = Path::new("log");
         let last = EntryId::new(3, 1 << 60);
-        let snapshots = [GroupId::MAIN, GroupId(u32::MAX)].map(|group| FileName::Snapshot(group, last));
+        let snapshots = [GroupId::DEFAULT, GroupId(u32::MAX)].map(|group| FileName::Snapshot(group, last));
         for name in [FileName::Segment(7), FileName::Spare(1 << 62)].into_iter().chain(snapshots) {
             let path = name.path(directory);
             assert_eq!(FileName::of(&path), Some(name));

@@ -238,7 +238,7 @@ mod tests {
     #[test]
     fn a_large_snapshot_is_flushed_in_pieces() {
         let file = Unflushed::default();
-        let owner = Owner { log: 1, group: GroupId::MAIN };
+        let owner = Owner { log: 1, group: GroupId::DEFAULT };
         let mut writer =
             SnapshotFileWriter::new(&file, owner, EntryId::default(), &Membership::default()).unwrap();
         for _ in 0..40 {

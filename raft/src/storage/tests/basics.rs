@@ -265,6 +265,7 @@ fn a_segment_whose_offsets_cannot_be_expressed_is_refused() {
 fn members_that_could_not_be_read_back_are_refused() {
     let directory = directory();
     let log = try_open_log(&Observed::default(), directory.path()).unwrap();
-    let error = log.group(GroupId::MAIN, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
+    let error =
+        log.group(GroupId::DEFAULT, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
     assert!(error.to_string().contains("no valid members"), "{error}");
 }

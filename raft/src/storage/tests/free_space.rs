@@ -49,7 +49,7 @@ fn a_failure_to_prepare_the_next_segment_is_a_condition_unless_the_disk_is_only_
     for (kind, is_raised) in [(io::ErrorKind::PermissionDenied, true), (io::ErrorKind::StorageFull, false)] {
         let (directory, files) = (directory(), Observed::default());
         let log = try_open_log(&files, directory.path()).unwrap();
-        let mut storage = log.group(GroupId::MAIN, NodeId(1), initial_members()).unwrap();
+        let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap();
         files.fail_always("create", kind);
         (1..=2).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 4000))).unwrap());
         let conditions = format!("{:?}", log.open.shared.conditions.list());

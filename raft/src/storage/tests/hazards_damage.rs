@@ -116,7 +116,7 @@ fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
     storage.write(&ready_of(run(1, 1, 2))).unwrap();
     assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "nothing writes such a log");
     let mut writer = storage.log.writer().unwrap();
-    writer.stage(GroupFrame::new(GroupId::MAIN, hard_state(1, 1, 3), Change::Append), [].iter()).unwrap();
+    writer.stage(GroupFrame::new(GroupId::DEFAULT, hard_state(1, 1, 3), Change::Append), [].iter()).unwrap();
     writer.flush().unwrap();
     drop(writer);
     kill(storage);
@@ -168,7 +168,7 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
         let (at, runs) = (writes(&path)[0].end, vec![Run { first: EntryId::new(1, index), sizes }]);
         let frames = vec![Frame::Group(GroupFrame {
             runs,
-            ..GroupFrame::new(GroupId::MAIN, HardState::default(), Change::Append)
+            ..GroupFrame::new(GroupId::DEFAULT, HardState::default(), Change::Append)
         })];
         let record = encode(&Record {
             index_offset: index_offset.unwrap_or(at.index),

@@ -31,7 +31,7 @@ fn a_log_in_use_is_seen_as_it_is() {
         (log.first, log.last, log.snapshot),
         (LogIndex(41), EntryId::new(2, 120), Some(EntryId::new(1, 40)))
     );
-    assert_eq!((log.group, log.hard_state), (GroupId::MAIN, hard_state(2, 3, 110)));
+    assert_eq!((log.group, log.hard_state), (GroupId::DEFAULT, hard_state(2, 3, 110)));
     assert_eq!(log.membership, initial_members());
     let (last, sealed) = seen.segments.split_last().unwrap();
     assert!(matches!(last.condition, SegmentCondition::Open), "{}", last.condition);
@@ -52,7 +52,7 @@ fn entries_of_one_term_are_one_run() {
     let mut storage = open(directory.path());
     (1..=3).for_each(|index| storage.write(&ready_of(run(1, index, index))).unwrap());
     let runs = &inspect(directory.path()).unwrap().segments[0].runs;
-    assert_eq!(*runs, [(GroupId::MAIN, EntryId::new(1, 1), EntryId::new(1, 3))]);
+    assert_eq!(*runs, [(GroupId::DEFAULT, EntryId::new(1, 1), EntryId::new(1, 3))]);
 }
 
 #[test]
@@ -143,8 +143,9 @@ fn the_entries_on_both_sides_of_a_missing_segment_can_be_read() {
     kill(write_log(directory.path()));
     let (segments, seen) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
     let read = || {
-        let group =
-            OfflineLog::open(Arc::new(LocalFileSystem), directory.path(), None).unwrap().group(GroupId::MAIN);
+        let group = OfflineLog::open(Arc::new(LocalFileSystem), directory.path(), None)
+            .unwrap()
+            .group(GroupId::DEFAULT);
         let parts = group.parts.iter().map(DiskReader::summary);
         (parts.map(|part| (part.base, part.last)).collect::<Vec<_>>(), group.is_end_known)
     };

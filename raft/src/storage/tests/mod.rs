@@ -79,13 +79,13 @@ fn open_in(files: &Observed, directory: &Path) -> Result<DiskStorage, OpenError>
 /// Opens the main group, and makes it durable if it is new.
 fn open_with(options: DiskOptions, directory: &Path, logger: Logger) -> Result<DiskStorage, OpenError> {
     let mut storage =
-        DiskLog::open(directory, options, logger)?.group(GroupId::MAIN, NodeId(1), initial_members())?;
+        DiskLog::open(directory, options, logger)?.group(GroupId::DEFAULT, NodeId(1), initial_members())?;
     storage.sync().unwrap();
     Ok(storage)
 }
 
 fn snapshot_path(directory: &Path, last: EntryId) -> PathBuf {
-    FileName::Snapshot(GroupId::MAIN, last).path(directory)
+    FileName::Snapshot(GroupId::DEFAULT, last).path(directory)
 }
 
 fn try_open_log(files: &Observed, directory: &Path) -> Result<DiskLog, OpenError> {

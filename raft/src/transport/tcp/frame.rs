@@ -85,7 +85,7 @@ impl Kind {
 
 /// Starts the body of a frame of `kind` that belongs to a group. Returns the kind to pass to [`end`].
 pub(super) fn put_group(buffer: &mut BytesMut, group: GroupId, kind: Kind) -> Kind {
-    if group == GroupId::MAIN {
+    if group == GroupId::DEFAULT {
         return kind;
     }
     buffer.put_u32(group.0);
@@ -96,10 +96,10 @@ pub(super) fn put_group(buffer: &mut BytesMut, group: GroupId, kind: Kind) -> Ki
 /// of the corresponding kind for other groups.
 pub(super) fn take_group(frame: &mut Frame, kind: Kind) -> Option<GroupId> {
     if frame.kind == kind {
-        return Some(GroupId::MAIN);
+        return Some(GroupId::DEFAULT);
     }
     let group = (frame.kind == kind.of_groups()).then(|| frame.body.try_get_u32().ok())??;
-    Some(GroupId(group)).filter(|group| *group != GroupId::MAIN)
+    Some(GroupId(group)).filter(|group| *group != GroupId::DEFAULT)
 }
 
 /// A received frame.

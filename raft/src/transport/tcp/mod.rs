@@ -90,7 +90,7 @@
 //! for node in voters {
 //!     let (directory, initial) = (data.join(node.to_string()), Membership::of_voters(voters));
 //!     let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logger.clone())?;
-//!     let storage = log.group(GroupId::MAIN, node, initial)?;
+//!     let storage = log.group(GroupId::DEFAULT, node, initial)?;
 //!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };
 //!     let options = TcpOptions { incarnations: Some(directory.join("incarnations")), ..TcpOptions::default() };
 //!     // Port 0 means any free port. A real node needs a port that its peers know.
@@ -353,7 +353,7 @@ impl TcpTransport {
     /// Returns the sender with which to start the node.
     #[must_use]
     pub fn sender(&self) -> TcpSender {
-        self.sender_of(GroupId::MAIN)
+        self.sender_of(GroupId::DEFAULT)
     }
 
     /// Returns the sender with which to start this server's replica of `group`. All groups share the connections to
@@ -366,7 +366,7 @@ impl TcpTransport {
     /// Delivers received messages to `inbox`, such as the [`Handle`](crate::Handle) of a node. Messages that arrive
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
-        self.attach_group(GroupId::MAIN, self.running.0.identity.node, inbox);
+        self.attach_group(GroupId::DEFAULT, self.running.0.identity.node, inbox);
         self.running.0.record_attached();
     }
 

@@ -1,25 +1,20 @@
-//! The state machine that contains a state on disk, and manages its directory.
+//! Passes the calls of a replica to a state on disk, and manages its directory.
 
 use std::{
-    any::type_name,
+    any::{Any, type_name},
     io::{self, Read},
     time::Duration,
 };
 
-use bytes::Bytes;
-
 use super::{DatabaseError, OnDisk, OnDiskStateMachine, journal::Journal, snapshot::Format};
 use crate::{
-    consensus::{LogIndex, SnapshotWriter},
-    runtime::call,
-    state_machine::{
-        ApplyError, Commit, RestoreError, StateError, StateMachine, UnknownCommand, response_of,
-    },
+    consensus::SnapshotWriter,
+    sessions::Reply,
+    state_machine::{Commit, RestoreError, UnknownCommand},
     typed::{
-        encoding::{EncodingError, decode_command, decode_new_command},
+        encoding::decode_command,
         place::Place,
-        state::MachineOf,
-        state_machine::{Query, Stored},
+        state::{Database, UserState, encode_reply},
         verify::write_and_verify,
     },
 };
@@ -27,8 +22,8 @@ use crate::{
 /// The error of all calls after the state could not be opened again.
 const NOT_OPEN: &str = "the state could not be opened again";
 
-/// The state machine around a [`OnDiskStateMachine`] state.
-pub struct DurableMachine<D> {
+/// An [`OnDiskStateMachine`] with its directory.
+pub(super) struct OnDiskAdapter<D> {
     open: OnDisk<D>,
     place: Place,
     /// `None` after the state could not be opened again. The node has stopped then.
@@ -40,14 +35,15 @@ pub struct DurableMachine<D> {
     may_reject: bool,
 }
 
-impl<D: OnDiskStateMachine> DurableMachine<D> {
-    fn state(&mut self) -> Result<&mut D, StateError> {
-        self.state.as_mut().ok_or_else(|| StateError::new(NOT_OPEN))
+impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
+    pub(super) fn open(open: OnDisk<D>, place: Place) -> Result<Self, DatabaseError> {
+        place.enter()?;
+        let state = Some((open.open)(place.path())?);
+        Ok(Self { open, place, state, journal: Journal::default(), is_unfinished: false, may_reject: false })
     }
 
-    /// Returns the state itself, for tests.
-    pub fn database(&self) -> Option<&D> {
-        self.state.as_ref()
+    fn state(&mut self) -> Result<&mut D, DatabaseError> {
+        Ok(self.state.as_mut().ok_or(NOT_OPEN)?)
     }
 
     /// Deletes the state, and replaces it with the one that `create` makes in the empty directory.
@@ -64,140 +60,84 @@ impl<D: OnDiskStateMachine> DurableMachine<D> {
     }
 }
 
-impl<D: OnDiskStateMachine> MachineOf<OnDisk<D>> for DurableMachine<D> {
-    const IS_ON_DISK: bool = true;
-
-    fn begin(open: OnDisk<D>, place: Place) -> Result<Self, StateError> {
-        place.enter().map_err(StateError::new)?;
-        let state = (open.open)(place.path()).map_err(StateError::new)?;
-        Ok(Self {
-            open,
-            place,
-            state: Some(state),
-            journal: Journal::default(),
-            is_unfinished: false,
-            may_reject: false,
-        })
+impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
+    fn commits_each(&self) -> bool {
+        !D::BATCH_COMMITS
     }
 
-    fn view(&self) -> Result<D::View, DatabaseError> {
-        self.state.as_ref().ok_or(NOT_OPEN)?.view()
+    fn replaces_records(&self) -> bool {
+        self.journal.begins_again()
     }
 
-    fn borrow_view(&self) -> Option<&D::View> {
-        None
+    fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
+        let (journal, records) = Journal::read(self.state()?)?;
+        self.journal = journal;
+        if records.is_empty() {
+            // The directory may contain a part of a snapshot that was not restored completely.
+            self.replace(|open, place| (open.open)(place.path()))?;
+        }
+        Ok(records)
     }
 
-    fn begin_epoch(&mut self, epoch: u64) {
-        self.state.iter_mut().for_each(|state| state.set_epoch(epoch));
+    fn commit(&mut self, record: &[u8]) -> Result<Commit<Reply>, DatabaseError> {
+        let may_reject = std::mem::take(&mut self.may_reject);
+        match self.journal.commit(self.state.as_mut().ok_or(NOT_OPEN)?, record)? {
+            Commit::Rejected(_) if !may_reject => Err(
+                "`commit` may return `Rejected` only right after `apply`, and only without `BATCH_COMMITS`"
+                    .into(),
+            ),
+            commit @ (Commit::Done | Commit::Rejected(_)) => Ok(commit.map(encode_reply)),
+        }
     }
 
-    fn begin_version(&mut self, version: u32) -> Result<(), StateError> {
-        self.state()?.begin_version(version).map_err(StateError::new)
-    }
-
-    fn reset(&mut self, open: OnDisk<D>) -> Result<(), StateError> {
-        // Drop the state first, so that it closes its files.
-        self.state = None;
-        *self = Self::begin(open, self.place.clone())?;
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.state()?.sync()?;
+        self.place.sync()?;
+        if std::mem::take(&mut self.is_unfinished) {
+            self.place.finish()?;
+        }
         Ok(())
-    }
-
-    fn encode_view(_view: &D::View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
-        Err(EncodingError::StaysOnDisk)
-    }
-
-    fn decode_view(_bytes: &[u8]) -> Result<D::View, EncodingError> {
-        Err(EncodingError::StaysOnDisk)
     }
 }
 
-impl<D: OnDiskStateMachine> StateMachine for DurableMachine<D> {
-    type Response = Stored<D::Reply>;
-    type Query = Query<D::View>;
-    /// The closure of the query passes on its result itself.
-    type Answer = ();
-
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response {
-        response_of(self.try_apply(index, command))
-    }
-
-    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_new_command::<D::Command>(command).map(drop).map_err(UnknownCommand::new)
-    }
-
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, ApplyError> {
+impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
+    fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
         let command = decode_command(command).map_err(UnknownCommand::new)?;
         self.may_reject = !D::BATCH_COMMITS;
-        Ok(Stored(self.state()?.apply(command).map_err(StateError::new)?))
+        self.state()?.apply(command).map(encode_reply)
     }
 
-    fn advance_time(&mut self, passed: Duration) -> Result<(), StateError> {
-        self.state()?.advance_time(passed).map_err(StateError::new)
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.state()?.advance_time(passed)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
         self.state.as_ref()?.next_deadline()
     }
 
-    fn query(&self, query: Query<D::View>) {
-        if let Ok(view) = self.view() {
-            call(query.0, &view);
-        }
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.state.iter_mut().for_each(|state| state.set_epoch(epoch));
     }
 
-    fn is_durable(&self) -> bool {
-        true
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.state()?.begin_version(version)
     }
 
-    fn needs_commit(&self) -> bool {
-        !D::BATCH_COMMITS
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        Ok(Box::new(self.state.as_ref().ok_or(NOT_OPEN)?.view()?))
     }
 
-    fn replaces_metadata(&self) -> bool {
-        self.journal.begins_again()
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        Some(self)
     }
 
-    fn commit(&mut self, metadata: &[u8]) -> Result<Commit<Self::Response>, StateError> {
-        let may_reject = std::mem::take(&mut self.may_reject);
-        let state = self.state.as_mut().ok_or_else(|| StateError::new(NOT_OPEN))?;
-        match self.journal.commit(state, metadata).map_err(StateError::new)? {
-            Commit::Rejected(_) if !may_reject => Err(StateError::unexpected_rejection()),
-            commit @ (Commit::Done | Commit::Rejected(_)) => Ok(commit.map(Stored)),
-        }
-    }
-
-    fn sync(&mut self) -> Result<(), StateError> {
-        self.state()?.sync().map_err(StateError::new)?;
-        self.place.sync().map_err(StateError::new)?;
-        if std::mem::take(&mut self.is_unfinished) {
-            self.place.finish().map_err(StateError::new)
-        } else {
-            Ok(())
-        }
-    }
-
-    fn recover(&mut self) -> Result<Vec<Vec<u8>>, StateError> {
-        let (journal, records) = Journal::read(self.state()?).map_err(StateError::new)?;
-        self.journal = journal;
-        if records.is_empty() {
-            // The directory may contain a part of a snapshot that was not restored completely.
-            self.replace(|open, place| (open.open)(place.path())).map_err(StateError::new)?;
-        }
-        Ok(records)
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
         let snapshot = self.state.as_ref().map_or_else(|| Err(NOT_OPEN.into()), D::snapshot);
         let snapshot = snapshot.map_err(|error| error.to_string());
-        Box::new(move |output| {
+        let write: SnapshotWriter = Box::new(move |output| {
             snapshot.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.write(output)
-        })
-    }
-
-    fn export(&self) -> SnapshotWriter {
-        let write = self.snapshot();
-        if !D::VERIFY_BACKUPS {
+        });
+        if !is_backup || !D::VERIFY_BACKUPS {
             return write;
         }
         let (open, place) = (self.open.clone(), self.place.clone());

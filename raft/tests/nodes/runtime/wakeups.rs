@@ -64,7 +64,7 @@ fn in_each_way(test: impl Fn(Alone)) {
     let directory = tempfile::tempdir().unwrap();
     let initial_members = Membership::of_voters(voters());
     let log = DiskLog::open(directory.path(), DiskOptions::default(), logger()).unwrap();
-    let storage = log.group(GroupId::MAIN, NodeId(1), initial_members).unwrap();
+    let storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
     test(Alone::new(storage));
 }
 

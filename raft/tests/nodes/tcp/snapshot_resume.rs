@@ -59,7 +59,7 @@ fn assert_whole(snapshot: Box<Snapshot>, byte: u8) {
     let open = || {
         let initial_members = Membership::of_voters([1, 2].map(NodeId));
         let log = DiskLog::open(folder.path(), DiskOptions::default(), logger()).unwrap();
-        log.group(GroupId::MAIN, NodeId(2), initial_members).unwrap()
+        log.group(GroupId::DEFAULT, NodeId(2), initial_members).unwrap()
     };
     let ready = Ready { snapshot: Some(snapshot), must_sync: true, ..Ready::default() };
     open().write(&ready).unwrap();

@@ -9,7 +9,10 @@ use serde::Serialize;
 
 pub(crate) use self::voters::{Impairment, Reports};
 use super::reports::ServerStatus;
-use crate::health::{Condition, Kind, Severity};
+use crate::{
+    group::describe_group,
+    health::{Condition, Kind, Severity},
+};
 
 /// The health of a cluster at one moment. [`Admin::health`](super::Admin::health) returns it, and it prints as one sentence.
 /// [The guide](crate::guide::health) explains how it is computed.
@@ -143,10 +146,6 @@ fn is_about(condition: &Condition, server: u64) -> bool {
 fn describe_no_answer(server: &ServerStatus) -> Option<String> {
     let name = server.node.map_or_else(String::new, |node| format!("n{node} at "));
     Some(format!("no answer from {name}{}: {}", server.address, server.report.as_ref().err()?))
-}
-
-fn describe_group(name: &str) -> String {
-    if name.is_empty() { "the main group".to_owned() } else { format!("the group {name}") }
 }
 
 #[cfg(test)]

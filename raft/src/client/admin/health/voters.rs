@@ -9,6 +9,7 @@ use std::{
 };
 
 use crate::{
+    group::METADATA_NAME,
     health::{Condition, Kind, Severity},
     protocol::{QuorumReport, ServerReport},
 };
@@ -64,12 +65,34 @@ impl<'a> Reports<'a> {
         Self { by_node, impaired_everywhere, impaired_in }
     }
 
+    /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must not keep servers
+    /// from being added or removed.
+    pub(crate) fn accepting_failed_groups(mut self) -> Self {
+        for quorum in self.quorums().collect::<Vec<_>>() {
+            if quorum.voters.iter().all(|voter| self.impairment(*voter, &quorum.group).is_some()) {
+                let is_halted = |server: &u64| {
+                    let mut failures =
+                        self.by_node.get(server).into_iter().flat_map(|report| &report.failures);
+                    failures.any(|failure| failure.group == quorum.group)
+                };
+                self.impaired_in
+                    .get_mut(&*quorum.group)
+                    .into_iter()
+                    .for_each(|servers| servers.retain(|it| !is_halted(it)));
+            }
+        }
+        self
+    }
+
     /// Returns why `server` is not healthy in the group with this name, which is empty for the main group. One report that
     /// says so is enough.
     pub(crate) fn impairment(&self, server: u64, group: &str) -> Option<Impairment<'a>> {
         let Some(report) = self.by_node.get(&server).copied() else { return Some(Impairment::NoAnswer) };
-        // A server without a leader in the main group may have missed changes of all groups.
-        let is_everywhere = report.leader.is_none() || self.impaired_everywhere.contains(&server);
+        // A server that knows no leader of the metadata or of the main group is probably cut off, also in its quiesced groups.
+        let lacks_metadata =
+            self.impaired_in.get(METADATA_NAME).is_some_and(|servers| servers.contains(&server));
+        let is_everywhere =
+            (report.leader.is_none() && lacks_metadata) || self.impaired_everywhere.contains(&server);
         if !is_everywhere && !self.impaired_in.get(group).is_some_and(|servers| servers.contains(&server)) {
             return None;
         }

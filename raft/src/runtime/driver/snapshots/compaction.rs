@@ -151,15 +151,12 @@ impl Compaction {
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
-    /// whether the stored snapshot contains them.
-    pub(crate) fn discard_through(&mut self, last: LogIndex) -> bool {
+    /// whether the stored snapshot contains them. If not, and this `is_first`, the snapshot is due at once, even if the node makes
+    /// none otherwise.
+    pub(crate) fn discard_through(&mut self, last: LogIndex, is_first: bool) -> bool {
         self.discarded = self.discarded.max(last);
+        self.is_urgent |= is_first && self.snapshot_index < last;
         self.snapshot_index >= last
-    }
-
-    /// Makes the next snapshot due at once, even if the node makes none otherwise.
-    pub(crate) fn force(&mut self) {
-        self.is_urgent = true;
     }
 
     /// Returns whether a snapshot is due at once, because entries must leave the log.
@@ -286,8 +283,7 @@ impl Compaction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::Membership;
-    use crate::consensus::{Config, MemStorage, RawNode, StorageWriter, discard_logger};
+    use crate::consensus::{Config, MemStorage, Membership, RawNode, StorageWriter, discard_logger};
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
         Compaction::new(after_bytes, 1, kept, kept, MemStorage::with_voters([]).snapshot_saver())

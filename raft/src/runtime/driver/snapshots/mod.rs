@@ -5,7 +5,7 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod compaction;
-pub(crate) mod rebuild;
+
 pub(crate) mod streaming;
 
 use std::{
@@ -19,7 +19,6 @@ use slog::debug;
 use self::{
     cancellation::Cancellation,
     compaction::Compaction,
-    rebuild::Rebuild,
     streaming::{StreamedSnapshots, streamed},
 };
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
@@ -40,8 +39,6 @@ pub(crate) struct Snapshots {
     copies: StreamedSnapshots,
     /// The snapshot that another thread must write next.
     pub(crate) task: Option<Box<SnapshotTask>>,
-    /// While there is one, the applier gets no jobs.
-    rebuild: Option<Box<Rebuild>>,
 }
 
 /// A copy of a node's state at one entry of the log, from [`Handle::export`](crate::runtime::Handle::export).
@@ -137,7 +134,7 @@ impl Snapshots {
         copies: StreamedSnapshots,
     ) -> Self {
         let compaction = Compaction::new(context.options.compact_after_bytes, seed, stored, applied, saver);
-        Self { compaction, copies, task: None, rebuild: None }
+        Self { compaction, copies, task: None }
     }
 
     pub(super) fn on_tick(&mut self) {
@@ -193,11 +190,6 @@ impl Snapshots {
             // The storage now contains the whole state that came from the leader. Replace it with a checkpoint marker.
             self.compaction.hurry();
         }
-        if let Some(ended) = dispatch.failure.as_ref().filter(|_| report.failure.is_none()) {
-            // With a new snapshot, neither a restart nor a new member has to go through the failed entry again.
-            self.compaction.discard_through(LogIndex(ended.index));
-            self.compaction.hurry();
-        }
     }
 
     /// Processes a finished snapshot: has the writer install it and compact the log.
@@ -209,7 +201,6 @@ impl Snapshots {
         context: &mut Context,
     ) {
         let snapshot = match made.result {
-            saved if self.rebuild.is_some() => return self.on_copy_saved(saved),
             Ok(snapshot) => snapshot,
             Err(error) => return self.on_failed(&error, dispatch, context),
         };
@@ -244,12 +235,11 @@ impl Snapshots {
         &mut self,
         installed: Result<LogIndex, StorageError>,
         raw: &mut RawNode,
-        dispatch: &mut Dispatch,
+        dispatch: &Dispatch,
         context: &mut Context,
     ) {
         raw.release_entries(self.compaction.discarded);
         match installed {
-            _ if self.rebuild.is_some() => self.on_copy_installed(installed, dispatch, context),
             Ok(last) => {
                 self.compaction.on_installed(last);
                 context.counters.snapshots_made += 1;
@@ -273,11 +263,6 @@ impl Snapshots {
                  check whether the disk has room for one"
             );
         }
-    }
-
-    /// Returns whether the jobs of the applier must be held back.
-    pub(crate) const fn is_rebuilding(&self) -> bool {
-        self.rebuild.is_some()
     }
 
     pub(super) fn is_idle(&self, dispatch: &Dispatch) -> bool {

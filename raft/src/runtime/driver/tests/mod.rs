@@ -35,7 +35,7 @@ mod membership;
 mod pipelined;
 mod reads;
 mod readys;
-mod rebuilds;
+
 mod snapshot_memberships;
 mod status;
 mod transfers;

@@ -138,7 +138,7 @@ fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
     cluster.node(1).begin_stop();
     cluster.settle();
     assert!(!cluster.node(1).may_stop(), "n5 was chosen");
-    cluster.node(1).report_down(GroupId::MAIN, NodeId(5));
+    cluster.node(1).report_down(GroupId::DEFAULT, NodeId(5));
     cluster.settle();
     assert_eq!(cluster.node(4).status().core.role, StateRole::Leader);
     assert!(cluster.node(1).may_stop(), "not a tick has passed");

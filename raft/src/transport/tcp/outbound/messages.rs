@@ -44,9 +44,9 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
         if !peer.is_closed() {
             // The main group always gets a report. Other groups get one only if they had messages to send, because
             // there may be thousands of them.
-            dropped.retain(|queued| queued.group() != Some(GroupId::MAIN));
+            dropped.retain(|queued| queued.group() != Some(GroupId::DEFAULT));
             shared.report_lost(dropped);
-            shared.report_unreachable(GroupId::MAIN, peer.id);
+            shared.report_unreachable(GroupId::DEFAULT, peer.id);
             peer.queue.pause(backoff.next());
         }
     }

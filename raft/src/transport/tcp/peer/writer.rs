@@ -154,7 +154,7 @@ mod tests {
     fn enqueue(peer: &Peer) {
         let (from, to, term) = (NodeId(1), NodeId(2), Term(1));
         let envelope = Envelope { from, to, term, message: Message::TimeoutNow };
-        let message = GroupMessage { group: GroupId::MAIN, envelope };
+        let message = GroupMessage { group: GroupId::DEFAULT, envelope };
         assert!(peer.enqueue(Queued::message(message, None)).is_empty());
     }
 

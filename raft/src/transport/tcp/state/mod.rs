@@ -114,7 +114,7 @@ impl Shared {
         let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
         // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
         // normal.
-        if group == GroupId::MAIN {
+        if group == GroupId::DEFAULT {
             raise!(self.conditions, Kind::Unattached, "received messages are dropped, because no node is attached: pass the handle of the \
                 node to `TcpTransport::attach`";
                 "from" => %from, "dropped" => count);

@@ -1,0 +1,112 @@
+//! The state of the group [`GroupId::METADATA`], and the commands that change it.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    initial_members::InitialMembers,
+    members::{MemberChange, MemberReply, MemberTable},
+    placement::{GroupChange, GroupReply, PlacementTable},
+};
+use crate::{
+    group::{GroupId, METADATA_NAME},
+    sessions::SessionCommand,
+    util::codec,
+};
+
+/// The servers and the groups of a cluster.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub(crate) struct ClusterMetadata {
+    pub(crate) members: MemberTable,
+    pub(crate) groups: PlacementTable,
+    /// The ids of the clusters from which this one was restored, directly or in several steps.
+    pub(crate) predecessors: BTreeSet<u64>,
+}
+
+/// A command that changes the metadata.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum MetadataCommand {
+    Members(MemberChange),
+    Groups(GroupChange),
+    Supersede(Supersede),
+}
+
+/// Turns the metadata of a cluster into those of the cluster that is restored from it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Supersede {
+    /// The id of the old cluster.
+    pub(crate) predecessor: u64,
+    /// The node id of the first server.
+    pub(crate) node: u64,
+    /// The random number that identifies its data directory.
+    pub(crate) store: u64,
+    /// The time of the command in milliseconds since 1970. The epochs of new groups begin with it.
+    pub(crate) clock_ms: u64,
+    /// The groups that continue, as ranges of ids, each with its first and its last id. All other groups are removed.
+    pub(crate) groups: Vec<(GroupId, GroupId)>,
+}
+
+/// The reply to a [`MetadataCommand`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum MetadataReply {
+    Done,
+    Members(MemberReply),
+    Groups(GroupReply),
+}
+
+impl MetadataCommand {
+    /// Encodes the command for the log. It needs no session, because it is safe to repeat.
+    pub(crate) fn encode(&self) -> Bytes {
+        SessionCommand::Plain(codec::encode(self)).encode()
+    }
+}
+
+impl ClusterMetadata {
+    /// Returns the metadata with which a cluster begins.
+    pub(crate) fn new(initial: &InitialMembers) -> Self {
+        let members = MemberTable::new(initial);
+        let groups = PlacementTable::new(&members.servers(), initial.epoch());
+        Self { members, groups, predecessors: BTreeSet::new() }
+    }
+
+    /// Returns the name by which reports know a group, or its id if there is no such group.
+    pub(crate) fn name_of(&self, group: GroupId) -> String {
+        match self.groups.group(group) {
+            Some(placement) => placement.name.clone(),
+            None if group == GroupId::METADATA => METADATA_NAME.to_owned(),
+            None => group.to_string(),
+        }
+    }
+
+    /// Applies a command. Returns the reply, and the groups whose placement has changed.
+    pub(crate) fn apply(&mut self, command: MetadataCommand) -> (MetadataReply, Vec<GroupId>) {
+        let before = self.members.servers();
+        match command {
+            MetadataCommand::Members(change) => {
+                let down =
+                    if let MemberChange::Dismiss { down, .. } | MemberChange::Demote { down, .. } = &change {
+                        down.clone()
+                    } else {
+                        BTreeSet::new()
+                    };
+                let (reply, now) = (self.members.apply(change), self.members.servers());
+                let changed = if now == before { Vec::new() } else { self.groups.adapt(&now, &down) };
+                (MetadataReply::Members(reply), changed)
+            }
+            MetadataCommand::Groups(change) => {
+                let version_on = |server, state_type: &str| {
+                    self.members.get(server).and_then(|member| member.versions.get(state_type).copied())
+                };
+                let (reply, changed) = self.groups.apply(change, &before, version_on);
+                (MetadataReply::Groups(reply), changed.into_iter().collect())
+            }
+            MetadataCommand::Supersede(command) => {
+                self.members.supersede(command.node, command.store);
+                self.predecessors.insert(command.predecessor);
+                (MetadataReply::Done, self.groups.supersede(&command))
+            }
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! What a replica does when the user's state fails, and why it is safe to skip the command at which it has failed.
+//!
+//! # A replica halts
+//! If a [method](Method) of the state panics or returns an error, the state may be half changed. The replica then **halts**: it
+//! no longer applies commands, answers reads, commits its state or makes snapshots. It still stores the log and votes.
+//!
+//! A halt is not stored. After a restart the replica makes the call again, so a corrected program simply continues.
+//!
+//! # Skipping a command
+//! The [placement](crate::metadata::Placement) of each group has a list of skipped indexes, and the number of a **round**.
+//!
+//! 1. A server asks every replica in the placement for a **promise**: "I have not applied the command at this index, and I do not
+//!    apply it before I know that this round has ended." The promise is durable. A replica gives it only if it has failed at that
+//!    command, or if its log does not reach that far.
+//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. They accept it only if the round and the replicas are
+//!    still the same, and then the round ends.
+//! 3. Each server that sees the end of the round stores the list, and forgets its promise, in one write. It restarts its replica
+//!    if that is halted at a command that it may now pass.
+//!
+//! A replica that halts because of its promise, for example after a restart with a corrected program, has the round ended without a
+//! skip. So an interrupted skip blocks nothing.
+//!
+//! # Why no replica applies a skipped command
+//! The metadata order the skip, the end of the round, and all changes of the placement. Take a skip that they have accepted.
+//!
+//! - A replica that was in the placement then has promised. It had not applied the command before. It stores the promise first
+//!   and checks that afterwards, so it has not applied it meanwhile. It keeps the promise until it sees a later round, and those
+//!   metadata contain the skip.
+//! - A replica that is added later starts only when its server has seen the entry that adds it, which follows the skip. The replica
+//!   of the main group starts earlier, so a server gets that list when it is admitted.
+//! - A snapshot comes from another replica, for which the same holds.
+//! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can neither lead nor confirm
+//!   a read, and the skip takes it out of the placement for good.
+//!
+//! # What is not covered
+//! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to promise then, but a
+//! state in memory knows how far it had got only as of its last orderly stop. If all replicas that had applied the command were
+//! killed or removed, it can be skipped.
+
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use slog::{Logger, error, info};
+
+pub(super) use crate::data_dir::Method;
+use crate::{
+    consensus::LogIndex,
+    data_dir::{AbortTracker, Applying, Call, DataDir, Skips},
+    env::sync::Mutex,
+    error::ServerError,
+    group::{GroupId, describe_group},
+    runtime::{Failure, panic_message},
+    state_machine::UnknownCommand,
+    typed::DatabaseError,
+};
+
+/// A command and a message are cut off after this many bytes in a [`Failure`].
+pub(super) const TEXT_BYTES: usize = 1_000;
+
+/// What the replicas on a server share to handle failures.
+pub(crate) struct Failures {
+    pub(crate) skips: Skips,
+    pub(crate) applying: Arc<Applying>,
+    /// The replicas that are halted.
+    halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
+    /// Whether `halted` has any entry, so that the usual request needs no lock.
+    is_any_halted: AtomicBool,
+    logger: Logger,
+}
+
+/// Makes the calls of one replica to the user's state, and halts the replica if one fails.
+pub(super) struct ApplyGuard {
+    failures: Arc<Failures>,
+    group: GroupId,
+    name: String,
+    /// The entry that is being applied, and the last one that was applied completely.
+    index: u64,
+    applied: u64,
+    /// The last method that has changed the state for this entry, unless that is committed.
+    uncommitted: Option<Method>,
+    /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even made.
+    current: Option<(Method, Option<&'static str>)>,
+    /// `None` when the replica has applied the entries that it had at its start.
+    tracker: Option<Box<AbortTracker>>,
+    failure: Option<Arc<Failure>>,
+}
+
+impl Failures {
+    pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
+        Ok(Self {
+            skips: directory.skips()?,
+            applying: Arc::new(directory.applying()),
+            halted: Mutex::default(),
+            is_any_halted: AtomicBool::new(false),
+            logger: logger.clone(),
+        })
+    }
+
+    /// Returns why the group's replica is halted, if it is.
+    pub(crate) fn of(&self, group: GroupId) -> Option<Arc<Failure>> {
+        self.is_any_halted.load(Ordering::Acquire).then(|| self.halted.lock().get(&group).cloned())?
+    }
+
+    /// Returns the replicas that are halted.
+    pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
+        self.halted.lock().clone()
+    }
+}
+
+impl ApplyGuard {
+    /// Returns the guard of a replica that starts with a log up to `last`.
+    pub(super) fn new(failures: &Arc<Failures>, group: GroupId, name: &str, last: LogIndex) -> Self {
+        let is_tracked = last > LogIndex::ZERO && group != GroupId::METADATA;
+        Self {
+            failures: Arc::clone(failures),
+            group,
+            name: name.to_owned(),
+            index: 0,
+            applied: 0,
+            uncommitted: None,
+            current: None,
+            tracker: is_tracked.then(|| Box::new(failures.applying.track(group, last.0))),
+            failure: None,
+        }
+    }
+
+    pub(super) const fn failure(&self) -> Option<&Arc<Failure>> {
+        self.failure.as_ref()
+    }
+
+    pub(super) const fn begin_entry(&mut self, index: LogIndex) {
+        self.index = index.0;
+    }
+
+    pub(super) const fn end_entry(&mut self) {
+        (self.applied, self.uncommitted) = (self.index, None);
+    }
+
+    /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it yet.
+    pub(super) fn is_skipped(&mut self, index: LogIndex) -> Result<bool, DatabaseError> {
+        self.failures.skips.is_skipped(self.group, index.0).ok_or_else(|| {
+            self.current = Some((Method::Apply, Some(Failure::PROMISE)));
+            "it has promised to wait until the cluster has decided whether to skip the command".into()
+        })
+    }
+
+    /// Calls a method of the state, unless that has ended the process several times.
+    pub(super) fn call<T>(
+        &mut self,
+        method: Method,
+        call: impl FnOnce() -> Result<T, DatabaseError>,
+    ) -> Result<T, DatabaseError> {
+        if self.tracker.as_mut().is_some_and(|tracker| !tracker.begin(Call { index: self.index, method })) {
+            self.current = Some((method, Some(Failure::ABORT)));
+            return Err("the process has ended during this call several times".into());
+        }
+        // The metadata are no state of the user. If they fail, the server stops.
+        self.current = (self.group != GroupId::METADATA).then_some((method, None));
+        let result = call()?;
+        // A state on disk keeps the epoch in memory.
+        (self.current, self.uncommitted) = (None, Some(method).filter(|it| *it != Method::BeginEpoch));
+        Ok(result)
+    }
+
+    /// Returns whether a call for this entry has left changes to commit.
+    pub(super) const fn has_called(&self) -> bool {
+        self.uncommitted.is_some()
+    }
+
+    /// Commits the changes. A database may find only now that they are wrong, so a failure is that of the last call.
+    pub(super) fn commit<T>(
+        &mut self,
+        commit: impl FnOnce() -> Result<T, DatabaseError>,
+    ) -> Result<T, DatabaseError> {
+        self.current = self.uncommitted.take().map(|method| (method, None));
+        commit().inspect(|_| self.current = None)
+    }
+
+    /// Halts the replica after an error or a panic. Returns `false` if no call to the user's state was the cause.
+    pub(super) fn halt(
+        &mut self,
+        failed: &Result<DatabaseError, Box<dyn Any + Send>>,
+        show_command: impl FnOnce() -> String,
+    ) -> bool {
+        // The next start must not blame the last call for the end of this process.
+        self.end_batch();
+        let Some((method, refusal)) = self.current.take() else { return false };
+        let (cause, message) = match failed {
+            Ok(error) => match error.downcast_ref::<UnknownCommand>() {
+                Some(unknown) => (Failure::UNKNOWN_COMMAND, unknown.reason().to_string()),
+                None => (refusal.unwrap_or(Failure::ERROR), error.to_string()),
+            },
+            Err(payload) => (Failure::PANIC, panic_message(&**payload).to_owned()),
+        };
+        let failure = Failure {
+            group: self.name.clone(),
+            index: self.index,
+            method: method.name().to_owned(),
+            cause: cause.to_owned(),
+            message: shorten(message),
+            command: (method == Method::Apply).then(show_command).map(shorten),
+        };
+        error!(self.failures.logger, "cannot apply the log: {failure}"; "command" => &failure.command);
+        self.set_failure(Some(Arc::new(failure)));
+        true
+    }
+
+    /// Records that the state was replaced with one that contains the log up to `last`.
+    pub(super) fn on_restored(&mut self, last: LogIndex) {
+        (self.applied, self.uncommitted) = (last.0, None);
+        if self.failure.is_some() {
+            self.set_failure(None);
+            let group = describe_group(&self.name);
+            info!(self.failures.logger, # "resolved", "this replica of {group} applies commands again");
+        }
+    }
+
+    /// Records that the calls of a batch have returned.
+    pub(super) fn end_batch(&mut self) {
+        self.tracker.iter_mut().for_each(|tracker| tracker.end_batch());
+        self.tracker.take_if(|tracker| tracker.until <= self.applied);
+    }
+
+    fn set_failure(&mut self, failure: Option<Arc<Failure>>) {
+        let mut halted = self.failures.halted.lock();
+        halted.remove(&self.group);
+        halted.extend(failure.clone().map(|failure| (self.group, failure)));
+        self.failures.is_any_halted.store(!halted.is_empty(), Ordering::Release);
+        self.failure = failure;
+    }
+}
+
+impl Drop for ApplyGuard {
+    fn drop(&mut self) {
+        if self.group != GroupId::METADATA {
+            self.failures.applying.on_stopped(self.group, self.applied);
+        }
+        if self.failure.is_some() {
+            self.set_failure(None);
+        }
+    }
+}
+
+fn shorten(mut text: String) -> String {
+    if text.len() > TEXT_BYTES {
+        text.truncate((0..=TEXT_BYTES).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0));
+        text.push('…');
+    }
+    text
+}

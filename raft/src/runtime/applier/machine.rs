@@ -1,0 +1,114 @@
+//! What the runtime needs from a state machine.
+//!
+//! There are two kinds: the [`StateMachine`] of a bare node, and the replica on a server. Only the replica may store its state
+//! itself, measure time, or **halt**.
+//!
+//! A state machine that is halted passes over the committed entries, and the driver counts them as applied. So the node goes on
+//! replicating, voting and changing its membership, and keeps no entries in memory. It makes no snapshots, so the log keeps the
+//! entries for the next start.
+
+use std::{io::Read, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use crate::{
+    consensus::{Entry, EntryId, EntryKind, SnapshotWriter},
+    runtime::{driver::log_time::LogClock, error::StopReason, status::failure::Failure},
+    state_machine::{RestoreError, SessionUsage, StateError, StateMachine, UnknownCommand},
+};
+
+/// Returns whether a state machine knows a command: see [`StateMachine::check`].
+pub(crate) type Check = fn(&Bytes) -> Result<(), UnknownCommand>;
+
+/// A state machine as the applier calls it. An error stops the node.
+pub(crate) trait Machine: Send + 'static {
+    type Response: Send + 'static;
+    type Query: Send + 'static;
+    type Answer: Send + 'static;
+
+    fn check(&self) -> Check;
+
+    /// Applies an entry of any kind. Only a command has a response, and only if the state machine is not halted after it.
+    fn apply(&mut self, entry: &Entry) -> Result<Option<Self::Response>, StopReason>;
+
+    fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// See [`StateMachine::snapshot`]. A backup may be the only copy that is left when it is needed, so it may be verified in
+    /// ways that are too expensive for every snapshot.
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter;
+
+    /// Replaces the state with one that contains the log up to `last`. This ends a halt.
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
+
+    /// Called after each batch of entries, before their responses are sent.
+    fn end_batch(&mut self) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// Returns whether the state machine [stores its state itself](super::checkpoint).
+    fn is_durable(&self) -> bool {
+        false
+    }
+
+    /// Loads the state that the state machine has stored itself, and returns the last entry in it.
+    fn recover(&mut self) -> Result<EntryId, StateError> {
+        Ok(EntryId::ZERO)
+    }
+
+    /// Makes that state durable, with all entries that were applied.
+    fn sync(&mut self) -> Result<(), StateError> {
+        Ok(())
+    }
+
+    /// Returns the clock with which the node stamps commands, if the state machine measures time.
+    fn log_clock(&self) -> Option<LogClock> {
+        None
+    }
+
+    /// Returns why the state machine is halted, if it is.
+    fn failure(&self) -> Option<&Arc<Failure>> {
+        None
+    }
+
+    fn status(&self) -> MachineStatus {
+        MachineStatus::default()
+    }
+}
+
+/// What the driver learns about a state machine after each batch.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct MachineStatus {
+    /// The [epoch](crate::FencingToken::epoch) of fencing tokens.
+    pub(crate) epoch: u64,
+    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline).
+    pub(crate) next_deadline: Option<Duration>,
+    pub(crate) session_usage: Option<SessionUsage>,
+}
+
+impl<S: StateMachine> Machine for S {
+    type Response = S::Response;
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    fn check(&self) -> Check {
+        <S as StateMachine>::check
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, StopReason> {
+        let (index, is_command) = (entry.id.index, entry.kind() == EntryKind::Normal);
+        let response = is_command.then(|| self.try_apply(index, entry.data())).transpose();
+        response.map_err(|error| StopReason::UnknownCommand { index, error: Arc::new(error) })
+    }
+
+    fn query(&self, query: S::Query) -> S::Answer {
+        StateMachine::query(self, query)
+    }
+
+    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+        StateMachine::snapshot(self)
+    }
+
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        StateMachine::restore(self, snapshot)
+    }
+}
