@@ -14,7 +14,7 @@ from connection import Connection, Error
 # The first bytes of the library's values and of the user's values.
 POSTCARD, CBOR = b"\x01", b"\x02"
 # The variants of requests, and their fields.
-GROUP_REQUEST, MAIN_GROUP = 0, 0
+GROUP_REQUEST, MAIN_GROUP = 0, 1
 PROPOSE, READ, ROUTING = 0, 1, 2
 QUERY, LINEARIZABLE, IN_FOREGROUND = 0, 0, 0
 OPEN_SESSION, SESSION_COMMAND, CLOSE_SESSION = 0x31, 0x32, 0x34

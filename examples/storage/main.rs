@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
         let outcome =
             node.handle().propose(typed::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
-        println!("Run {run}: {:?}", outcome.applied().ok_or("the name was not written")?.0);
+        println!("Run {run}: {:?}", outcome.applied().ok_or("the name was not written")?);
         node.stop()?;
     }
     Ok(())

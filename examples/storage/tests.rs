@@ -39,7 +39,7 @@ fn a_node_goes_on_where_it_was_stopped() {
         let sign = |visitor| node.handle().propose(encode(&format!("visitor {visitor}")).unwrap());
         let books =
             (0..10).map(|visitor| sign(visitor).wait(Duration::from_secs(60)).unwrap().applied().unwrap());
-        assert_eq!(books.map(|book| book.0.len() as u64).max(), Some(run * 10));
+        assert_eq!(books.map(|book| book.len() as u64).max(), Some(run * 10));
         snapshots += node.handle().status().counters.snapshots_made;
         node.stop().unwrap();
     }

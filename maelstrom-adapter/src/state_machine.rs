@@ -9,7 +9,7 @@ use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
 use quorate::typed::{decode, decode_command, encode};
-use quorate::{ LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
+use quorate::{LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
 
 /// A replicated state that survives panics of its commands.
 ///

@@ -27,7 +27,8 @@ pub(crate) fn skip(
         }
         _ => format!("If all replicas have failed at {entry}, that command will never take effect."),
     };
-    choice.confirm(&consequences, "Skip it?")?;
+    let voided = "If a server that was removed has applied it, its replies since then are void.";
+    choice.confirm(&format!("{consequences}\n{voided}"), "Skip it?")?;
 
     waiting.for_end_of(admin.skip(group, index), &format!("skipping {entry}"), || None)?;
     output.line(format_args!("skipped {entry}. Check with `quorate status` that no later command fails"))

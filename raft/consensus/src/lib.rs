@@ -142,7 +142,6 @@ mod quorum;
 mod raft;
 mod raw_node;
 mod ready;
-mod small_queue;
 mod status;
 mod storage;
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! [`RawNode`], the public interface of the core: one Raft node, driven by the program that owns it.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::mem::{swap, take};
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use super::{
     quorum::ConfChange,
     raft::Raft,
     ready::{Leadership, Proposed, ReadId, Ready},
-    small_queue::SmallQueue,
     storage::{HardState, Snapshot, SnapshotData, Storage, StorageError},
     tracer::{Call, Tracer},
     types::{EntryId, LogIndex, NodeId, Term},
@@ -131,7 +130,7 @@ pub struct RawNode {
     /// The number of the last `Ready` that was given back.
     advanced: u64,
     /// The writes that change the term or the vote, with their numbers, until they are reported.
-    unverified_votes: SmallQueue<(u64, HardState)>,
+    unverified_votes: VecDeque<(u64, HardState)>,
     /// As the last Ready said.
     hard_state: HardState,
     pub(super) raft: Raft,
@@ -167,7 +166,7 @@ impl RawNode {
             usage_error: None,
             spare: None,
             advanced: 0,
-            unverified_votes: SmallQueue::EMPTY,
+            unverified_votes: VecDeque::new(),
             hard_state: HardState { commit, ..raft.hard_state() },
             leadership: raft.leadership(),
             raft,

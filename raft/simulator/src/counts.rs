@@ -66,7 +66,6 @@ counts! {
     AdviceTaken = "servers started again as their error advised",
     ServersJoined = "servers that joined a cluster",
     WaitsForLostVoter = "runs ended, because a torn write needed a voter that had lost its data",
-    StuckJoins = "joins that never ended, because a state on disk had failed",
     FailuresTolerated = "servers killed because the status allowed it",
     ForeignServers = "servers of another cluster at a known address",
     ReplicasMoved = "replicas moved",
@@ -86,9 +85,8 @@ counts! {
     DifferencesFound = "commands that were not deterministic, and were found",
     Rebuilds = "wrong replicas rebuilt",
     Skips = "failed commands skipped",
-    SkipsWithOverride = "failed commands skipped without a server",
     SkipsRefused = "skips refused because a server had applied the command",
-    GroupsResumed = "attempts to resume a skipped timer",
+    TimersCorrected = "failed timers corrected by a new program",
     ChangesTold = "changes told to clients that waited for them",
 }
 

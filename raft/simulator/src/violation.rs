@@ -26,8 +26,6 @@ impl Violation {
     pub const NO_PANIC: &str = "absence of panics";
     /// The guarantee that is violated if a workload or its state machine is not deterministic.
     pub const DETERMINISM: &str = "determinism";
-    /// A server must be able to join, or to catch up, while a group whose state is on disk has failed. The library does not ensure that yet.
-    pub const JOIN_AFTER_FAILURE: &str = "end of a join after a failure";
     /// After the last fault, the cluster must work again within a time limit.
     pub(crate) const RECOVERY: &str = "recovery after all faults";
     /// In the end, all members must have the same state.

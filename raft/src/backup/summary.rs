@@ -72,7 +72,7 @@ pub struct Summary {
     pub cluster: ClusterSummary,
     /// The groups, ordered by id. The first one has the metadata.
     pub groups: Vec<GroupSummary>,
-    /// The names of the groups whose states could not be saved, each with the reason.  That of the main group is empty.
+    /// The names of the groups whose states could not be saved, each with the reason. The name of the main group is empty.
     pub missing: BTreeMap<String, String>,
 }
 

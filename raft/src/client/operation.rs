@@ -22,7 +22,7 @@ use crate::{
 
 /// An operation on the cluster that is in progress. Dropping it does not cancel the operation.
 ///
-/// When it has finished, any majority of the remaining members can work without the others, in the main group and in
+/// When it has finished, any majority of the remaining members can work without the others, on the metadata and in
 /// every group that the operation has changed. You can then switch off the servers that were removed.
 pub type Operation = Pending<(), OperationError>;
 

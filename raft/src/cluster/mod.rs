@@ -59,7 +59,7 @@ use crate::{
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
     runtime::{NodeStatus, Outcome, Outcomes, Refusal, RefusalReason, StopReason},
     sessions::SessionResponse,
-    task::{any, block_on, timeout},
+    task::{block_on, join_all, timeout},
     util::{backoff::Backoff, codec},
 };
 
@@ -234,15 +234,9 @@ impl Cluster {
 
     /// Returns those of these servers that are running.
     async fn running_servers(&self, servers: impl IntoIterator<Item = NodeId>) -> BTreeSet<NodeId> {
-        let mut running = BTreeSet::new();
         let probe =
             |server| async move { self.is_running(GroupId::METADATA, server).await.then_some(server) };
-        any(servers.into_iter().map(probe), |server| {
-            running.extend(server);
-            false
-        })
-        .await;
-        running
+        join_all(servers.into_iter().map(probe)).await.into_iter().flatten().collect()
     }
 
     /// Returns where a group runs, for its clients.

@@ -13,7 +13,7 @@ use crate::{
     },
     replica::Replica,
     runtime::{MemberReport, NodeStatus},
-    task::{any, block_on},
+    task::{block_on, join_all},
 };
 
 /// A report describes at most this many named groups that have failed.
@@ -174,13 +174,7 @@ impl Cluster {
                 _ => (server, None),
             }
         };
-        let mut leaders = BTreeMap::new();
-        any(self.context.metadata.addresses().into_keys().map(ask), |(server, led)| {
-            leaders.insert(server, led);
-            false
-        })
-        .await;
-        leaders
+        join_all(self.context.metadata.addresses().into_keys().map(ask)).await.into_iter().collect()
     }
 
     pub(crate) fn loads(&self) -> Vec<ServerLoad> {

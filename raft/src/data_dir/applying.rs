@@ -212,7 +212,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::{env, metadata::Method};
+    use crate::env;
 
     /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
     /// group. Returns the entry that was refused, if any.
@@ -251,15 +251,12 @@ mod tests {
     }
 
     #[test]
-    fn the_applied_index_grows_until_an_earlier_call_is_skipped() {
+    fn the_applied_index_only_grows() {
         let directory = tempfile::tempdir().unwrap();
         let open = || Applying::open(env::file_system(), directory.path().join("applying"));
         [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
         run(directory.path(), None);
-        open().on_skipped(GroupId::MAIN, 10);
         assert_eq!(open().applied_before(GroupId::MAIN), 9);
-        open().on_skipped(GroupId::MAIN, 7);
-        assert_eq!(open().applied_before(GroupId::MAIN), 6);
     }
 
     #[test]
@@ -275,12 +272,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || Applying::open(env::file_system(), directory.path().join("applying"));
         open().on_stopped(GroupId::MAIN, 7);
-        for group in 1..20 {
+        for group in 2..20 {
             let applying = open();
             applying.forget(|other| other != GroupId::MAIN);
             applying.on_stopped(GroupId(group), 5);
         }
-        assert_eq!([0, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
+        assert_eq!([1, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
         assert_eq!(std::fs::read(directory.path().join("applying")).unwrap().len(), 2 * RECORD_BYTES);
     }
 }

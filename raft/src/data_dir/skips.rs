@@ -92,3 +92,34 @@ impl Skips {
         meta_file::write(&*self.files, &self.path, &groups)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{env, server::format_tests};
+
+    const GROUP: GroupId = GroupId(3);
+
+    #[test]
+    fn a_promise_lasts_until_its_round_has_ended_and_a_decision_for_ever() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || Skips::open(env::file_system(), directory.path().join("skips")).unwrap();
+        let known = || [7, 8, 9].map(|index| open().is_skipped(GROUP, index));
+        // The last request was delayed.
+        for (index, round) in [(7, 5), (8, 5), (7, 4)] {
+            open().promise(GROUP, index, round).unwrap();
+        }
+        open().learn(GROUP, 5, &[].into());
+        assert_eq!(known(), [None, None, Some(false)]);
+        open().learn(GROUP, 6, &[7].into());
+        open().learn(GROUP, 0, &[].into());
+        assert_eq!(known(), [Some(true), Some(false), Some(false)]);
+        assert_eq!(open().of(GroupId::MAIN), GroupSkips::default());
+    }
+
+    #[test]
+    fn files_of_every_version_can_be_read() {
+        let skips = GroupSkips { skipped: [7].into(), promises: [(300, 2)].into() };
+        format_tests::check(&["server-skips-1"], &[BTreeMap::from([(GROUP, skips)])]);
+    }
+}

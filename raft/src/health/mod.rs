@@ -21,7 +21,7 @@ use self::{
     kind::Delayed,
     registry::{Key, Registry, Resolved},
 };
-use crate::metrics::Page;
+use crate::{group::METADATA_NAME, metrics::Page};
 
 /// Something that is wrong with a server now. [The guide](crate::guide::health#conditions) lists all kinds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -59,7 +59,11 @@ pub enum Severity {
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)?;
-        if self.group.is_empty() { Ok(()) } else { write!(f, " (group {})", self.group) }
+        match self.group.as_str() {
+            "" => Ok(()),
+            METADATA_NAME => write!(f, " {METADATA_NAME}"),
+            group => write!(f, " (group {group})"),
+        }
     }
 }
 

@@ -11,8 +11,6 @@ mod initial_members;
 mod members;
 mod placement;
 
-#[cfg(test)]
-pub(crate) use self::placement::PlacementTargets;
 pub(crate) use self::{
     cluster::{ClusterMetadata, MetadataCommand, MetadataReply, Supersede},
     initial_members::{Admission, InitialMember, InitialMembers},

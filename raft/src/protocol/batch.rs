@@ -68,7 +68,7 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for BatchVisitor<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::codec;
+    use crate::util::codec;
 
     #[test]
     fn an_empty_batch_and_one_that_is_too_long_are_not_decoded() {

@@ -247,12 +247,12 @@ mod tests {
         let requests: [(Request, &[u8]); 7] = [
             (
                 GroupRequest::Propose(Batch(vec!["do".into()])).to(GroupId::MAIN),
-                &[1, 0, 0, 0, 1, 2, b'd', b'o'],
+                &[1, 0, 1, 0, 1, 2, b'd', b'o'],
             ),
             (read(Read::Query("do".into())).to(GroupId(3)), &[1, 0, 3, 1, 1, 0, 2, b'd', b'o', 0, 0]),
             (read(watch).to(GroupId(3)), &[1, 0, 3, 1, 1, 1, 2, b'd', b'o', 2, b'o', b'k', 0, 0]),
-            (read(Read::State).to(GroupId::MAIN), &[1, 0, 0, 1, 1, 2, 0, 0]),
-            (GroupRequest::Routing.to(GroupId::MAIN), &[1, 0, 0, 2]),
+            (read(Read::State).to(GroupId::MAIN), &[1, 0, 1, 1, 1, 2, 0, 0]),
+            (GroupRequest::Routing.to(GroupId::MAIN), &[1, 0, 1, 2]),
             (Request::Report, &[1, 3]),
             (Request::ListGroups { after: GroupId(5) }, &[1, 4, 5]),
         ];

@@ -118,3 +118,24 @@ const fn of_digest_step(request: &DigestRequest) -> Role {
         | DigestRequest::Record(_) => Admin,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        protocol::{Batch, Read},
+        runtime::Consistency,
+    };
+
+    #[test]
+    fn no_caller_can_read_or_change_the_metadata() {
+        let propose = |command: SessionCommand| GroupRequest::Propose(Batch(vec![command.encode()]));
+        let (reads, consistency) = (Batch(vec![Read::State]), Consistency::Local);
+        let read = GroupRequest::Read { reads, consistency, in_background: false };
+        for request in [read, propose(SessionCommand::Plain("x".into()))] {
+            assert_eq!(request.clone().to(GroupId::MAIN).refusal_for(Client), None);
+            assert_eq!(request.to(GroupId::METADATA).required_role(), None);
+        }
+        assert_eq!(propose(SessionCommand::PassTime).to(GroupId::METADATA).required_role(), Some(Server));
+    }
+}

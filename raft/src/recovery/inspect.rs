@@ -112,7 +112,10 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryErr
     let mut report =
         DataDirReport { directory: directory.to_owned(), server, log: None, groups: BTreeMap::new(), damage };
     let states = files.list(&directory.join("states")).unwrap_or_default();
-    let skips = Skips::open(Arc::clone(&files), directory.join("skips")).ok();
+    let skips = Skips::open(Arc::clone(&files), directory.join("skips"));
+    if skips.is_err() {
+        report.damage.get_or_insert_with(|| "the file `skips` cannot be read".to_owned());
+    }
     match OfflineLog::open(files, &directory.join("log"), expected) {
         // It may be from another cluster, whose entries have the same indexes and terms.
         Ok(log) if expected.is_some_and(|expected| expected != log.incarnation()) => {
@@ -148,7 +151,7 @@ impl DataDirReport {
         &self.directory
     }
 
-    /// Returns the data of each group. The first one is  [`GroupId::METADATA`].
+    /// Returns the data of each group. The first one is [`GroupId::METADATA`].
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &GroupDataReport)> {
         self.groups.iter().map(|(group, held)| (*group, held))
     }

@@ -84,6 +84,29 @@ impl MergedLog {
         })
     }
 
+    /// Returns a log that keeps nothing of these replicas, and has only the initial state. `from` is any readable report.
+    pub(super) fn initial(from: usize, replicas: &Replicas<'_>, membership: Membership) -> Self {
+        let end =
+            replicas.iter().filter_map(|(_, held)| held.last()).map(|last| last.index.0).fold(1, u64::max);
+        let committed = replicas.iter().map(|(_, held)| held.committed().0).max().unwrap_or_default();
+        let snapshot = UsableSnapshot {
+            index: 1,
+            term: 1,
+            is_initial: true,
+            membership: Some(membership),
+            metadata: None,
+        };
+        Self {
+            last: snapshot.last(),
+            snapshot,
+            snapshot_from: from,
+            entries: Vec::new(),
+            committed,
+            end,
+            changes: BTreeMap::new(),
+        }
+    }
+
     /// Returns the membership after the last entry, or `None` if damage hides it.
     pub(super) fn membership(&self) -> Option<Membership> {
         let mut membership = self.snapshot.membership.clone()?;

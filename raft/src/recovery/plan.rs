@@ -78,13 +78,22 @@ impl Plan {
     /// server may have the only intact copy of an entry.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the metadata, without
-    /// which no cluster can run.
+    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the metadata or the main
+    /// group.
     pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
         let server = check(&reports)?.clone();
         check_histories(&reports)?;
         let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
-        let log = own.merge().map_err(RecoveryError::MetadataLost)?;
+        // The metadata begin with the initial members, which each server knows. So their loss need not cost the main group.
+        let log = own.merge().or_else(|reason| {
+            let from = reports.iter().position(|report| report.groups.contains_key(&GroupId::MAIN));
+            let from = from.ok_or(RecoveryError::MetadataLost(reason))?;
+            Ok::<_, RecoveryError>(MergedLog::initial(
+                from,
+                &own.replicas,
+                server.initial_members.membership(),
+            ))
+        })?;
         let [metadata, latest] =
             [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
         let (mut choices, mut lost) =
@@ -113,7 +122,9 @@ impl Plan {
                 reason: "the entry of the metadata that has created it is lost".to_owned(),
             }
         }));
-        let free_node = latest.members.free_node();
+        let survivors = reports.iter().filter_map(DataDirReport::node);
+        let free_node =
+            survivors.map(|node| node.0.saturating_add(1)).fold(latest.members.free_node(), u64::max);
         Ok(Self { reports, server, metadata, free_node, choices, lost, is_loss_accepted: false })
     }
 

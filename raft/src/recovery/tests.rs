@@ -1,6 +1,6 @@
 //! Tests which entries are kept. `tests/nodes/server/recovery.rs` tests the rest with real servers.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use super::{
     DataDirReport, GroupDataReport, Plan, RecoveryError,
@@ -8,13 +8,15 @@ use super::{
 };
 use crate::{
     consensus::{ChangeStep, ConfChange, EntryId, EntryKind, Membership, NodeId, Proposal},
-    data_dir::example,
+    data_dir::{Predecessor, RestoredCluster, Skips, example, initial_snapshot},
+    env::file_system,
     group::GroupId,
+    sessions::SystemState,
     storage::{DamagedEntries, LogSummary},
 };
 
 /// The group "orders", which has replicas on all three servers.
-const ORDERS: GroupId = GroupId(1);
+const ORDERS: GroupId = GroupId(2);
 
 fn snapshot(term: u64, index: u64) -> UsableSnapshot {
     let membership = Some(Membership::of_voters([1, 2, 3].map(NodeId)));
@@ -36,6 +38,7 @@ fn log(commit: u64, terms: &[(u64, u64)]) -> GroupDataReport {
         snapshots: terms.first().map(|(term, _)| snapshot(*term, 1)).into_iter().collect(),
         has_state: false,
         changes: Vec::new(),
+        skipped: BTreeSet::new(),
     }
 }
 
@@ -69,7 +72,7 @@ impl GroupDataReport {
     }
 }
 
-/// Returns the report of server `node`, with the data of the main group, and then those of "orders".
+/// Returns the report of server `node`, with the data of the metadata, of the main group, and then of "orders".
 fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataDirReport {
     let groups = groups.into_iter().map(|held| GroupDataReport { replica: Some(NodeId(node)), ..held });
     let initial_members = example(3, "orders").0;
@@ -77,20 +80,20 @@ fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataD
         directory: PathBuf::from(node.to_string()),
         server: Some(ServerIdentity { cluster: 7, node: NodeId(node), store: node, initial_members }),
         log: Some(node),
-        groups: [GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
+        groups: [GroupId::METADATA, GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
         damage: None,
     }
 }
 
-/// Returns the plan for the servers n1, n2, …, whose two groups both have these logs.
+/// Returns the plan for the servers n1, n2, …, whose three groups all have these logs.
 fn plan<const N: usize>(logs: [GroupDataReport; N]) -> Plan {
-    Plan::of((1..).zip(logs).map(|(node, log)| report(node, [log.clone(), log])).collect()).unwrap()
+    Plan::of((1..).zip(logs).map(|(node, log)| report(node, vec![log; 3])).collect()).unwrap()
 }
 
 /// Returns the last entry that is kept, the last one that has existed, and the directories that are used.
 fn kept<const N: usize>(logs: [GroupDataReport; N]) -> String {
     let plan = plan(logs);
-    let choice = &plan.choices()[1];
+    let choice = &plan.choices()[2];
     assert_eq!(plan.has_loss(), choice.end > choice.last.index);
     let from: String = plan.directories_of(choice).map(|path| format!(" {}", path.display())).collect();
     format!("{} of {} from{from}", choice.last, choice.end)
@@ -127,9 +130,9 @@ fn any_damage_to_four_entries_on_three_servers_loses_only_what_follows_an_entry_
         });
         let plan = Plan::of(reports.collect()).unwrap();
         let hole = (2..=5).find(|index| (0..3).all(|server| is_damaged(server, *index)));
-        let main = &plan.choices()[0];
-        assert_eq!((main.last.index.0 + 1, main.has_loss()), (hole.unwrap_or(6), hole.is_some()), "{damage}");
-        for range in &main.log.entries {
+        let own = &plan.choices()[0];
+        assert_eq!((own.last.index.0 + 1, own.has_loss()), (hole.unwrap_or(6), hole.is_some()), "{damage}");
+        for range in &own.log.entries {
             assert!((range.first..=range.last.index.0).all(|index| !is_damaged(range.from as u64, index)));
         }
     }
@@ -163,8 +166,8 @@ fn a_loss_is_described_and_needs_consent() {
     assert!(text(4).contains("it cannot be known whether"), "{}", text(4));
 
     for orders in [None, Some(log(0, &[]))] {
-        let plan = Plan::of(vec![report(1, [log(1, &[(1, 9)])].into_iter().chain(orders))]).unwrap();
-        assert_eq!((plan.choices().len(), plan.lost().len()), (1, 1));
+        let plan = Plan::of(vec![report(1, vec![log(1, &[(1, 9)]); 2].into_iter().chain(orders))]).unwrap();
+        assert_eq!((plan.choices().len(), plan.lost().len()), (2, 1));
         let error = plan.execute("/nowhere", |_, _| ()).unwrap_err().to_string();
         assert!(error.contains("the group orders is lost: no directory contains any of its data"), "{error}");
     }
@@ -198,4 +201,19 @@ fn only_survivors_that_can_start_count_for_a_majority() {
 fn survivors_that_have_committed_different_entries_are_not_merged() {
     let reports = vec![report(1, [log(32, &[(1, 30), (2, 33)])]), report(2, [log(36, &[(1, 37)])])];
     assert!(matches!(Plan::of(reports), Err(RecoveryError::Diverged { index: 32, .. })));
+}
+
+/// The entry of the metadata that has decided the skip may be lost.
+#[test]
+fn a_skip_that_only_the_file_of_a_survivor_knows_is_kept() {
+    let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
+    let mut survivor = RestoredCluster::begin(file_system(), directory.path(), predecessor).unwrap();
+    let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));
+    survivor.add_group(GroupId::METADATA, EntryId::new(1, 1), metadata).unwrap();
+    survivor.finish().unwrap();
+    let skips = Skips::open(file_system(), directory.path().join("skips")).unwrap();
+    skips.learn(GroupId::MAIN, 1, &[2].into());
+    skips.promise(GroupId::MAIN, 3, 1).unwrap();
+    let plan = Plan::of(vec![super::inspect(directory.path()).unwrap()]).unwrap();
+    assert_eq!(plan.choices()[1].skipped, [2].into(), "a promise is no decision");
 }

@@ -75,7 +75,7 @@ impl Replica {
         // The index that a node has reached never goes back. It is that of its state once that has caught up with it.
         let consistency = Consistency::AtLeast(node.last_applied());
         let begin = move |state: &dyn UserState, _: &_| {
-            digests.begin((group, id), node.last_applied(), state, state_type)
+            digests.begin((group, id), node.last_applied(), state, state_type);
         };
         drop(self.node.query_state(ReplicaQuery(Box::new(begin)), consistency));
     }
@@ -275,21 +275,21 @@ mod tests {
 
     #[test]
     fn a_command_that_nobody_expects_takes_no_view() {
+        #[derive(serde::Serialize, serde::Deserialize)]
         struct Large;
-        impl Readable for Large {
-            fn borrow_view(&self) -> Option<&dyn Any> {
-                None
-            }
-            fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        impl Clone for Large {
+            fn clone(&self) -> Self {
                 panic!("a large state is cloned")
             }
-            fn digest_type(&self) -> DigestType {
-                DigestType::of::<()>()
-            }
+        }
+        impl crate::Replicated for Large {
+            type Command = ();
+            type Reply = ();
+            fn apply(&mut self, (): ()) {}
         }
         let digests = Digests::new(None);
         digests.expect(GROUP, 1).unwrap();
-        digests.begin((GROUP, 2), LogIndex(5), &Large);
+        digests.begin((GROUP, 2), LogIndex(5), &crate::typed::Typed::new(Large), StateType::of::<Large>());
         assert!(digests.is_expected(GROUP, 1));
     }
 }

@@ -35,7 +35,11 @@
 //! # What is not covered
 //! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to promise then, but a
 //! state in memory knows how far it had got only as of its last orderly stop. If all replicas that had applied the command were
-//! killed or removed, it can be skipped.
+//! killed or removed, it can be skipped. A replica that was removed may also show the command to local reads until its server
+//! learns of that.
+//!
+//! A database must keep nothing of a commit that returns an error. Otherwise its replica promises although it has the command,
+//! and only a comparison of the digests finds that.
 
 use std::{
     any::Any,

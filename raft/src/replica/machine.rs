@@ -83,7 +83,7 @@ struct Journal {
 type JournalEntry = (LogIndex, Bytes, Option<Reply>);
 
 /// The library's data in a commit.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Debug, Serialize, Deserialize)]
 struct Record {
     applied: (Term, LogIndex),
     system: SystemState,
@@ -403,3 +403,6 @@ impl Machine for ReplicaMachine {
         }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -18,6 +18,8 @@ use std::{any::Any, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 pub use self::context::GroupConfig;
+#[cfg(test)]
+pub(crate) use self::machine::tests as test_support;
 pub(crate) use self::{
     context::{NodeResources, ServerContext},
     digests::Digests,
@@ -117,6 +119,12 @@ impl Replica {
     /// passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
+    }
+
+    /// Waits until the replica has applied what it knows to be committed. This needs no leader.
+    pub(crate) fn local_barrier(&self) -> Ticket<()> {
+        let commit = self.node.status().core.hard_state.commit;
+        self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
     }
 
     /// Passes the state to `read`, and returns its result.

@@ -335,7 +335,7 @@ impl Driver {
     /// Processes a report of the writer.
     pub(super) fn on_written(&mut self, mut report: WriteReport) {
         if let Some(installed) = report.compacted.take() {
-            self.snapshots.on_installed(installed, &mut self.raw, &mut self.dispatch, &mut self.context);
+            self.snapshots.on_installed(installed, &mut self.raw, &self.dispatch, &mut self.context);
         }
         self.writes.on_report(&mut report, &mut self.raw, &mut self.context);
         self.on_persisted(report.number);

@@ -143,7 +143,7 @@ impl RunningNode {
             Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
             Control::CompactionNeeded => snapshots.compaction.hurry(),
             Control::DiscardLog { last, is_first, completion } => {
-                completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)))
+                completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)));
             }
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
             Control::TransferAndStop => {

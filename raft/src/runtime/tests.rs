@@ -12,23 +12,22 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Completion, StopReason, Ticket,
+    Check, Completion, Machine, MachineStatus, StopReason, Ticket,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
     job_queue::JobQueue,
     request::batch::Waiter,
     writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 use crate::{
-    consensus::{LogIndex, SnapshotWriter, StorageWriter},
-    state_machine::{RestoreError, StateMachine, UnknownCommand},
+    consensus::{Entry, EntryId, LogIndex, SnapshotWriter, StorageWriter},
+    state_machine::{RestoreError, StateError, StateMachine, UnknownCommand},
 };
 
-/// A list of lines, one for each command. It does not know the command `newer`. The command `epoch 5` begins epoch 5.
+/// A list of lines, one for each command. It does not know the command `newer`.
 /// Its snapshot consists of the lines, each with a line feed.
 #[derive(Default)]
 pub(super) struct Journal {
     pub(super) lines: Vec<String>,
-    pub(super) batches: Arc<AtomicUsize>,
 }
 
 impl StateMachine for Journal {
@@ -46,17 +45,8 @@ impl StateMachine for Journal {
         if &**command == b"newer" { Err(UnknownCommand::new("it is of a newer version")) } else { Ok(()) }
     }
 
-    fn end_batch(&mut self) {
-        self.batches.fetch_add(1, Ordering::Relaxed);
-    }
-
     fn query(&self, (): ()) -> Vec<String> {
         self.lines.clone()
-    }
-
-    fn epoch(&self) -> u64 {
-        let epochs = self.lines.iter().filter_map(|line| line.strip_prefix("epoch ")?.parse().ok());
-        epochs.max().unwrap_or_default()
     }
 
     fn snapshot(&self) -> SnapshotWriter {
@@ -67,6 +57,50 @@ impl StateMachine for Journal {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
         self.lines = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
         Ok(())
+    }
+}
+
+/// Adds to a state machine what only the replica of a server has: it counts batches, and the command `epoch 5` begins epoch 5.
+#[derive(Default)]
+pub(super) struct Extended<S> {
+    pub(super) inner: S,
+    pub(super) batches: Arc<AtomicUsize>,
+    epoch: u64,
+}
+
+impl<S: Machine> Machine for Extended<S> {
+    type Response = S::Response;
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    fn check(&self) -> Check {
+        self.inner.check()
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, StopReason> {
+        self.epoch = if entry.data() == "epoch 5" { 5 } else { self.epoch };
+        self.inner.apply(entry)
+    }
+
+    fn query(&self, query: S::Query) -> S::Answer {
+        self.inner.query(query)
+    }
+
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+        self.inner.snapshot(is_backup)
+    }
+
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        self.inner.restore(last, snapshot)
+    }
+
+    fn end_batch(&mut self) -> Result<(), StateError> {
+        self.batches.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn status(&self) -> MachineStatus {
+        MachineStatus { epoch: self.epoch, ..MachineStatus::default() }
     }
 }
 
@@ -88,7 +122,7 @@ pub(super) fn queue_of<J>(jobs: impl IntoIterator<Item = J>) -> JobQueue<J> {
     queue
 }
 
-impl<S: StateMachine> Applier<S> {
+impl<S: Machine> Applier<S> {
     /// Executes all `jobs`.
     pub(crate) fn run_all(
         &mut self,

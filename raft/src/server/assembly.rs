@@ -1,6 +1,6 @@
 //! Starts and stops the parts of a server that belongs to a cluster.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use slog::warn;
 
@@ -209,6 +209,8 @@ impl Admitted {
         // The main group comes first, so that a program that is too old or cannot open its state takes no part in the cluster.
         self.start_group(&context, slot, &mut repairer)?;
         let metadata_replica = self.start_group(&context, &metadata, &mut repairer)?;
+        // So the server knows its groups and the other servers as soon as it has started.
+        let _applied = metadata_replica.local_barrier().wait(Duration::from_secs(1));
         let seeds = self.settings.mode.addresses().to_vec();
         let (pool, group_config, config) = (self.pool(&context), self.main_config(), self.settings.config);
         let cluster = Cluster::new(

@@ -1,22 +1,20 @@
-//! Tests that all versions of requests, responses, system commands and the file `identity` can be read: see `raft/tests/formats`. They are
+//! Tests that all versions of requests, responses, system commands, the metadata and the file `identity` can be read: see `raft/tests/formats`. They are
 //! unit tests because the types are private. Other modules use [`check`] for their own formats.
 
 #[path = "../../tests/formats/files.rs"]
 pub(crate) mod files;
 
-use std::{collections::BTreeSet, fmt::Debug};
+use std::fmt::Debug;
 
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    consensus::LogIndex,
+    consensus::{LogIndex, NodeId},
     data_dir::{IdentityFile, Stage},
     group::GroupId,
     metadata::{
-        Admission, Call, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers,
-        MemberChange, MemberReply, Method, NewMember, Skip, Supersede, SystemCommand, SystemReply,
-        SystemSnapshot, SystemState,
-        codec::{decode, encode},
+        Admission, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers, MemberChange,
+        MemberReply, MetadataCommand, MetadataReply, NewMember, Skip, Supersede,
     },
     protocol::{
         AdminRequest, Batch, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
@@ -24,9 +22,9 @@ use crate::{
         VersionSupport,
     },
     runtime::Consistency,
-    sessions::{SessionId, SessionRefusal, SessionResponse},
+    sessions::{SessionId, SessionRefusal, SessionResponse, SystemCommand},
     storage::{DamagedEntries, LogSummary},
-    util::codec,
+    util::codec::{decode, encode},
 };
 
 /// The files with the encoded values of each version, beginning with the oldest.
@@ -34,10 +32,11 @@ const REQUESTS: [&str; 1] = ["server-requests-1"];
 const RESPONSES: [&str; 1] = ["server-responses-1"];
 const IDENTITIES: [&str; 1] = ["server-identities-1"];
 const SYSTEM_COMMANDS: [&str; 1] = ["server-system-commands-1"];
-const SYSTEM_SNAPSHOTS: [&str; 1] = ["server-system-snapshots-1"];
+const METADATA_COMMANDS: [&str; 1] = ["server-metadata-commands-1"];
+const METADATA_REPLIES: [&str; 1] = ["server-metadata-replies-1"];
+const METADATA: [&str; 1] = ["server-metadata-1"];
 
 const GROUP: GroupId = GroupId(300);
-const SKIP: Skip = Skip { call: Call { index: 300, method: Method::AdvanceTime }, at: 305 };
 const CLOCK_MS: u64 = 1_800_000_000_000;
 
 fn address(number: u64) -> String {
@@ -61,6 +60,7 @@ fn admission() -> Admission {
         node: 4,
         initial_members: initial_members(),
         addresses: [(1, address(1)), (4, address(4))].into(),
+        skipped: [300].into(),
     }
 }
 
@@ -73,8 +73,7 @@ fn operations() -> Vec<AdminRequest> {
         AdminRequest::RemoveGroup(GROUP),
         AdminRequest::BalanceLeaders,
         AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
-        AdminRequest::Skip { group: GROUP, index: 300, without: vec![3] },
-        AdminRequest::Resume(GROUP),
+        AdminRequest::Skip { group: GROUP, index: 300 },
         AdminRequest::Promote(4),
         AdminRequest::Demote(2),
     ]
@@ -100,14 +99,11 @@ fn requests() -> Vec<Request> {
         Request::FetchChunk { download: 7, chunk: 300 },
         Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         Request::Versions(vec![GROUP]),
-        Request::VoteOnSkip { group: GROUP, skip: SKIP, promises: true },
-        GroupRequest::Skip { index: 300, without: vec![3] }.to(GROUP),
+        Request::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
         Request::Locate { server: 1, address: address(1) },
         Request::Repair(RepairRequest::Summaries(vec![GROUP])),
         Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
-        Request::Repair(RepairRequest::Snapshot { group: GROUP, least: 300 }),
-        Request::JoinProgress,
-        Request::CopyReplica { group: GROUP, after: 300 },
+        Request::Repair(RepairRequest::State { group: GROUP, at_least: 300, is_chosen: true }),
         Request::Forwarded { group: GROUP, request: GroupRequest::Propose(Batch(vec!["command".into()])) },
     ];
     requests.extend(digest_steps().map(|request| Request::Digest {
@@ -158,8 +154,7 @@ fn digest_steps() -> [DigestRequest; 5] {
     [Expect, Propose, ComputeNow, Fetch, Record(comparison)]
 }
 
-/// The replies to commands. The table of sessions stores them in snapshots too.
-fn replies() -> Vec<Reply> {
+fn metadata_replies() -> Vec<MetadataReply> {
     let of_members = [
         MemberReply::Done,
         MemberReply::Registered { node: 4 },
@@ -178,16 +173,21 @@ fn replies() -> Vec<Reply> {
         GroupReply::HasReplica(4),
         GroupReply::Full,
     ];
-    let mut replies =
-        vec![Reply::User(b"reply".to_vec().into()), Reply::Skipped, Reply::NotEncoded("why".to_owned())];
-    replies.extend([SystemReply::Done, SystemReply::Epoch(CLOCK_MS)].map(Reply::System));
-    replies.extend(of_members.map(MetadataReply::Members).map(Reply::System));
-    replies.extend(of_groups.map(MetadataReply::Groups).map(Reply::System));
+    let mut replies = vec![MetadataReply::Done];
+    replies.extend(of_members.map(MetadataReply::Members));
+    replies.extend(of_groups.map(MetadataReply::Groups));
     replies
 }
 
 /// The responses to a [`GroupRequest`].
 fn group_responses() -> Vec<Response> {
+    // The table of sessions stores these in snapshots too.
+    let replies = [
+        Reply::User("reply".into()),
+        Reply::Epoch(CLOCK_MS),
+        Reply::Skipped,
+        Reply::NotEncoded("why".to_owned()),
+    ];
     let of_sessions = [
         SessionResponse::Opened(SessionId { index: LogIndex(300), nonce: 9 }),
         SessionResponse::KeptAlive,
@@ -232,9 +232,7 @@ fn group_responses() -> Vec<Response> {
         has_replica: false,
         leads: false,
     })];
-    responses.extend(
-        replies().into_iter().map(SessionResponse::Applied).map(|reply| Response::Applied(vec![Some(reply)])),
-    );
+    responses.extend(replies.map(SessionResponse::Applied).map(|reply| Response::Applied(vec![Some(reply)])));
     responses.extend(of_sessions.map(|response| Response::Applied(vec![Some(response)])));
     responses.push(Response::Partial(vec![None]));
     responses.extend(results.map(|result| Response::Read { results: vec![result], index: 300 }));
@@ -268,6 +266,7 @@ fn responses() -> Vec<Response> {
         Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
         Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
+        Response::Promised(vec![NodeId(1), NodeId(4)]),
     ];
     let digest =
         ReplicaDigest { index: 300, value: u64::MAX, program: 5, version: 2, layout: 6, equal_at: 7 };
@@ -303,11 +302,23 @@ fn identities() -> Vec<IdentityFile> {
 }
 
 fn create(name: &str) -> GroupChange {
-    GroupChange::Create { name: name.to_owned(), servers: vec![1, 2], clock_ms: CLOCK_MS }
+    GroupChange::Create {
+        name: name.to_owned(),
+        servers: vec![1, 2],
+        clock_ms: CLOCK_MS,
+        state_type: "Shop".to_owned(),
+    }
 }
 
-/// The commands of the library itself. They are stored in the log.
-fn system_commands() -> Vec<SystemCommand> {
+fn report_versions(node: u64) -> MemberChange {
+    MemberChange::ReportVersions { node, versions: [("Shop".to_owned(), 2)].into() }
+}
+
+fn skip(group: GroupId, generation: u64) -> GroupChange {
+    GroupChange::Skip(Skip { group, index: 300, round: 0, generation, left: vec![NodeId(3)] })
+}
+
+fn metadata_commands() -> Vec<MetadataCommand> {
     let of_members = [
         MemberChange::Register(new_member()),
         MemberChange::Settle { node: 4, generation: 0 },
@@ -317,28 +328,24 @@ fn system_commands() -> Vec<SystemCommand> {
         MemberChange::Replace { old: 2, new: 4 },
         MemberChange::Promote { node: 4, generation: 0 },
         MemberChange::Demote { node: 2, generation: 0, voters: [1, 2, 3].into(), down: [3].into() },
+        report_versions(4),
     ];
     let of_groups = [
         create("orders"),
         GroupChange::Remove(GROUP),
         GroupChange::Replace { group: GROUP, old: 1, new: 4 },
         GroupChange::Settle { group: GROUP, generation: 2 },
+        skip(GROUP, 2),
+        GroupChange::EndSkipRound { group: GROUP, round: 1 },
     ];
-    let groups = vec![(GroupId(1), GROUP)];
-    let mut commands = vec![
-        SystemCommand::BeginEpoch(CLOCK_MS),
-        SystemCommand::Skip(SKIP),
-        SystemCommand::Resume,
-        SystemCommand::BeginVersion(2),
-        SystemCommand::Digest(7),
-        MetadataCommand::Supersede(Supersede {
-            predecessor: 7,
-            node: 4,
-            store: 1004,
-            clock_ms: CLOCK_MS,
-            groups,
-        }),
-    ];
+    let groups = vec![(GroupId(2), GROUP)];
+    let mut commands = vec![MetadataCommand::Supersede(Supersede {
+        predecessor: 7,
+        node: 4,
+        store: 1004,
+        clock_ms: CLOCK_MS,
+        groups,
+    })];
     commands.extend(of_members.map(MetadataCommand::Members));
     commands.extend(of_groups.map(MetadataCommand::Groups));
     commands
@@ -378,28 +385,32 @@ fn a_server_knows_itself_from_an_identity_of_every_version() {
 
 #[test]
 fn replicas_understand_system_commands_of_every_version() {
-    check(&SYSTEM_COMMANDS, &system_commands());
+    use SystemCommand::{BeginEpoch, BeginVersion, Digest, Skipped};
+    check(&SYSTEM_COMMANDS, &[BeginEpoch(CLOCK_MS), BeginVersion(2), Digest(7), Skipped]);
+    check(&METADATA_COMMANDS, &metadata_commands());
+    check(&METADATA_REPLIES, &metadata_replies());
 }
 
 #[test]
 fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     let mut cluster = ClusterMetadata::new(&initial_members());
-    let servers =
-        crate::metadata::PlacementTargets { voters: BTreeSet::from([1, 2, 4]), ..Default::default() };
     cluster.predecessors.insert(7);
+    let joins = MemberChange::Register(NewMember::new(&address(3), 1003));
+    for change in
+        [joins, MemberChange::Settle { node: 3, generation: 0 }, report_versions(1), report_versions(2)]
+    {
+        cluster.apply(MetadataCommand::Members(change));
+    }
     for change in [
         create("orders"),
         create("payments"),
-        GroupChange::Replace { group: GroupId(1), old: 1, new: 4 },
-        GroupChange::Settle { group: GroupId(1), generation: 1 },
-        GroupChange::Replace { group: GroupId(2), old: 1, new: 4 },
+        GroupChange::Replace { group: GroupId(2), old: 1, new: 3 },
+        GroupChange::Settle { group: GroupId(2), generation: 4 },
+        skip(GroupId(2), 4),
+        GroupChange::Replace { group: GroupId(3), old: 1, new: 3 },
     ] {
-        cluster.groups.apply(change, &servers);
+        cluster.apply(MetadataCommand::Groups(change));
     }
-    let mut state = SystemState { version: 2, ..SystemState::new(CLOCK_MS) };
-    state.skip(SKIP.call);
-    check(
-        &SYSTEM_SNAPSHOTS,
-        &[Some(cluster), None].map(|cluster| SystemSnapshot { state: state.clone(), cluster }),
-    );
+    assert_eq!(cluster.groups.group(GroupId(2)).unwrap().skip_round, 1, "the example has a skip");
+    check(&METADATA, &[cluster]);
 }

@@ -191,12 +191,12 @@ impl<R: State> Server<R> {
 
     /// Makes a [read replica](crate::guide::read_replicas) a voter. `server` is its address or its id (`n3`).
     ///
-    /// The server gets its vote when it has caught up. The operation is refused if the server is not
+    /// Each group gives the server its vote when that replica has caught up. The operation is refused if the server is not
     /// [healthy](crate::guide::health#operations). [`demote`](Self::demote) cancels it.
     ///
-    /// The operation has finished when the server is a voter of the main group, and of every [group](Self::group) that gets
-    /// a replica there. So its program must start those groups. For a server that [joins](ServerBuilder::join) as a voter,
-    /// the operation only waits for that.
+    /// The operation has finished when the server votes on the metadata, in the main group, and in every
+    /// [group](Self::group) that gets a replica there. So its program must start those groups. For a server that
+    /// [joins](ServerBuilder::join) as a voter, the operation only waits for that.
     ///
     /// This and the operations below work on any server of the cluster.
     pub fn promote(&self, server: impl Into<String>) -> Operation {
@@ -225,8 +225,9 @@ impl<R: State> Server<R> {
     /// Start the new server with [`join`](ServerBuilder::join) and [`learner`](ServerBuilder::learner) first. If `old` is a
     /// voter, the new server is promoted, so it must be healthy.
     ///
-    /// The old server stays until the new one has received all its replicas. If the join is cancelled before that, the
-    /// operation fails, and the old server remains a member.
+    /// The old server stays until the new one has received all its replicas, except those of groups that have
+    /// [failed](crate::guide::failures). If the join is cancelled before that, the operation fails, and the old server
+    /// remains a member.
     pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
         self.operations().replace(old.into(), new.into())
     }
@@ -283,8 +284,8 @@ impl<R: State> Server<R> {
         self.cluster.loads()
     }
 
-    /// Returns the latest status of the server. It prints as a table of the cluster's members, followed by its
-    /// conditions: see [`NodeStatus`].
+    /// Returns the latest status of the server, which is that of its main group. It prints as a table of the cluster's
+    /// members, followed by its conditions: see [`NodeStatus`].
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.cluster.status()

@@ -290,7 +290,6 @@ impl SessionTable {
 }
 
 /// Returns the size of a response that needs more room than its record.
-
 fn large_bytes(response: &Option<Reply>) -> Option<u64> {
     response.as_ref().map(Reply::size).filter(|size| *size > SMALL_RESPONSE_BYTES).map(|size| size as u64)
 }
@@ -356,11 +355,11 @@ mod tests {
 
     #[test]
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
-        let mut table = SessionTable::<u64>::new();
+        let mut table = SessionTable::new();
         let ids: Vec<_> =
             (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
         let begun = table.contents().sessions;
-        table.keep_alive(ids[50], LogIndex(101)).unwrap();
+        table.touch(ids[50], LogIndex(101), 0).unwrap();
         let is_copied =
             |id: &&SessionId| !std::ptr::eq(&raw const begun[*id], &raw const table.sessions[*id]);
         assert_eq!(ids.iter().filter(is_copied).count(), 1);

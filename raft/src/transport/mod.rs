@@ -40,7 +40,7 @@ pub trait Transport: Send {
         usize::MAX
     }
 
-    /// Returns the group of the node, which is the main group by default.
+    /// Returns the group of the node, which is [`GroupId::DEFAULT`] by default.
     ///
     /// Nodes of other groups may quiesce, if their [`Host`](crate::runtime::Host) monitors the other servers.
     fn group(&self) -> GroupId {
@@ -73,7 +73,7 @@ pub trait Inbox: Send + Sync + 'static {
     fn report_unreachable(&self, node: NodeId);
 
     /// Reports that the process of `server` seems to have ended, because its connection was closed and a new one is refused.
-    /// Call this after its last message was delivered. In the main group, a server has the id of its node.
+    /// Call this after its last message was delivered. In group 0, a server has the id of its node.
     ///
     /// If it was the leader, the others elect a new one at once. This is a hint, and a false one is safe: see
     /// [`RawNode::report_down`](crate::RawNode::report_down). Does nothing by default.

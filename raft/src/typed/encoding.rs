@@ -5,13 +5,12 @@
 //! it turns `Some(None)` into `None`, has no limit of depth for encoding, and does not report ignored fields.
 //!
 //! No mapping can preserve every value, because serde's attributes can make `Serialize` and `Deserialize` disagree. So
-//! each value is decoded again when it is encoded, and compared with the original by its [`fingerprint()`].
+//! each value is decoded again when it is encoded, and compared with the original by its [`fingerprint`].
 
 mod depth;
 mod deserializer;
 mod digest;
 mod error;
-mod fingerprint;
 mod input;
 mod serializer;
 #[cfg(test)]
@@ -28,8 +27,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
     deserializer::Deserializer,
+    digest::fingerprint,
     error::{Error, reason},
-    fingerprint::fingerprint,
     input::{Input, Lent},
     serializer::{Overflow, serialize},
 };
@@ -82,7 +81,6 @@ pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(
     append_within::<T>(value, &mut bytes, usize::MAX)?;
     Ok(bytes)
 }
-
 
 fn append_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::*;
+use super::{EncodingError, Replicated, Typed, decode, encode};
 use crate::{
-    LogIndex, StateMachine,
-    sessions::{SessionCommand, SessionOptions, SessionResponse, Sessions},
+    EntryId, LogIndex, StateMachine,
+    replica::test_support::Host,
+    sessions::{Reply, SessionCommand, SessionOptions, SessionResponse},
 };
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -164,27 +165,33 @@ fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
 
 #[test]
 fn sessions_keep_replies_and_pass_on_what_is_not_known() {
-    let mut sessions = Sessions::<Typed<Names>>::default();
-    let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() };
-    let SessionResponse::Opened(session) = sessions.apply(LogIndex(1), &open.encode()) else { panic!() };
+    use crate::runtime::{Failure, Machine as _};
+
+    let host = Host::new();
+    let mut machine = host.start(1, Names::default()).0;
+    let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() }.encode();
+    let Ok(Some(SessionResponse::Opened(session))) = machine.apply_next(open.clone()) else { panic!() };
     let apply = |sequence, command| {
         SessionCommand::Apply { session, sequence, first_outstanding: 1, command }.encode()
     };
+    let replied = |before: Option<Name>| {
+        Some(SessionResponse::Applied(Reply::User(encode(&Ok::<_, String>(before)).unwrap())))
+    };
     let (first, second) = (apply(1, encode(&put(1, "a")).unwrap()), apply(2, encode(&put(1, "b")).unwrap()));
-    assert_eq!(sessions.apply(LogIndex(2), &first), SessionResponse::Applied(Stored(Ok(None))));
-    let before = SessionResponse::Applied(Stored(Ok(Some(Name("a".into())))));
-    assert_eq!(sessions.apply(LogIndex(3), &second), before);
+    assert_eq!(machine.apply_next(first).unwrap(), replied(None));
+    let before = replied(Some(Name("a".into())));
+    assert_eq!(machine.apply_next(second.clone()).unwrap(), before);
 
-    let mut restored = Sessions::<Typed<Names>>::default();
-    restored.restore(&mut &snapshot(&sessions)[..]).unwrap();
-    assert_eq!(restored.apply(LogIndex(4), &second), before, "the same reply, and nothing done");
-
+    let mut restored = host.start(2, Names::default()).0;
     for newer in [apply(3, Bytes::from_static(b"\x02\x63Get")), SessionCommand::Plain("?".into()).encode()] {
-        assert!(Sessions::<Typed<Names>>::check(&newer).is_err());
-        assert!(restored.try_apply(LogIndex(5), &newer).is_err());
+        restored.restore(EntryId::new(1, 3), &mut &machine.snapshot_bytes()[..]).unwrap();
+        assert_eq!(restored.apply_next(second.clone()).unwrap(), before, "the same reply, and nothing done");
+        assert_eq!(restored.view::<Names>(), machine.view());
+        assert!(restored.check()(&newer).is_err());
+        assert_eq!(restored.apply_next(newer).unwrap(), None);
+        assert_eq!(restored.failure().unwrap().cause, Failure::UNKNOWN_COMMAND);
     }
-    assert!(Sessions::<Typed<Names>>::check(&open.encode()).is_ok());
-    assert!(Sessions::<Typed<Names>>::check(&second).is_ok());
+    assert!(restored.check()(&open).is_ok() && restored.check()(&second).is_ok());
 }
 
 proptest! {

@@ -13,9 +13,16 @@ use bytes::Bytes;
 use postcard::ser_flavors::Size;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::typed::EncodingError;
-
 const FORMAT: u8 = 0x01;
+
+/// Why bytes are not a value of the expected type.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum DecodeError {
+    #[error("format {0:#04x} is not known here: run a version that can read it")]
+    UnknownFormat(u8),
+    #[error("the bytes are damaged, or were written by another version")]
+    Invalid,
+}
 
 /// Encodes one of the library's own values.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
@@ -34,15 +41,14 @@ pub(crate) fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     assert!(is_encoded, "the library's own types contain only what postcard can encode");
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let rest = match bytes {
         [FORMAT, rest @ ..] => rest,
-        [format, ..] => return Err(EncodingError::UnknownFormat(*format)),
+        [format, ..] => return Err(DecodeError::UnknownFormat(*format)),
         [] => bytes,
     };
     match postcard::take_from_bytes(rest) {
         Ok((value, [])) => Ok(value),
-        Ok(_) => Err(EncodingError::TrailingBytes),
-        Err(error) => Err(EncodingError::OtherType(error.to_string().into())),
+        Ok(_) | Err(_) => Err(DecodeError::Invalid),
     }
 }

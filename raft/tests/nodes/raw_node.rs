@@ -19,7 +19,7 @@ impl Node {
         let options = DiskOptions { segment_bytes: DiskOptions::SEGMENT_BYTES_MIN, ..DiskOptions::default() };
         let directory = directory.join(id.to_string());
         let log = DiskLog::open(directory, options, discard_logger()).unwrap();
-        let storage = log.group(GroupId::MAIN, NodeId(id), initial).unwrap();
+        let storage = log.group(GroupId::DEFAULT, NodeId(id), initial).unwrap();
         let config = Config { applied, ..Config::new(NodeId(id), id) };
         let raw = RawNode::new(config, storage.reader(), discard_logger()).unwrap();
         Self { raw, storage, restored: Vec::new(), commands: Vec::new() }

@@ -99,14 +99,14 @@ impl Port {
             connection.send(0, &request).expect("the connection stays open");
         }
         // The commands of a connection are applied in order, so the earlier ones are decided when this one is.
-        let last = propose(0, 0, &[&[0x30][..], &[0; 16], &[2, 0xf6]].concat());
+        let last = propose(0, 1, &[&[0x30][..], &[0; 16], &[2, 0xf6]].concat());
         connection.send(LAST, &last).expect("the connection stays open");
         loop {
             let (id, verdict) = connection.receive().expect("the server responds");
             if let Verdict::Served(response) = verdict {
                 let kind = response.split(['(', ' ']).next().unwrap_or_default();
                 assert!(
-                    RESPONSES.contains(&kind) && !response.contains("(System("),
+                    RESPONSES.contains(&kind) && !response.contains("(Epoch("),
                     "a client has got {response}"
                 );
             }
@@ -140,7 +140,7 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
     match choices.below(8) {
         0 => choices.bytes(100).into(),
         1 | 2 => [vec![1, choices.byte() % 32], fields(choices)].concat(),
-        3 => [vec![1, 0, choices.byte() % 3, choices.byte() % 8], fields(choices)].concat(),
+        3 => [vec![1, 0, group(choices), choices.byte() % 8], fields(choices)].concat(),
         _ => {
             let (kind, timestamp) = (0x30 + choices.byte() % 10, [choices.byte(); 16]);
             let fields = if kind == 0x30 { Vec::new() } else { fields(choices) };
@@ -151,9 +151,15 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
                 _ => [vec![0xd1, 1, choices.byte() % 10], self::fields(choices)].concat(),
             };
             let command = [&[kind][..], &timestamp, &fields, &payload].concat();
-            propose(choices.of_these(&[0, 0, 0, 14]), choices.byte() % 3, &command)
+            propose(choices.of_these(&[0, 0, 0, 13]), group(choices), &command)
         }
     }
+}
+
+/// Returns the id of the main group, of the named one, of one that does not exist, or sometimes of the metadata.
+fn group(choices: &mut Choices<'_>) -> u8 {
+    let byte = choices.byte();
+    if byte < 224 { 1 + byte % 3 } else { 0 }
 }
 
 fn propose(request: u8, group: u8, command: &[u8]) -> Vec<u8> {

@@ -10,7 +10,7 @@
 //! | [`finding`] | violations: a smaller plan, and files that show them |
 //! | [`replay`] | executes a plan from a file |
 
-use quorate_simulator::{Report, Violation, plan::Plan, run};
+use quorate_simulator::{Report, plan::Plan, run};
 
 pub mod attempt;
 pub mod batch;
@@ -21,10 +21,8 @@ pub mod progress;
 pub mod replay;
 pub mod summary;
 
-/// Executes a plan with the simulator's own state. The library's one known defect is only counted.
+/// Executes a plan with the simulator's own state.
 #[must_use]
 pub fn simulate(plan: Plan, keeps_records: bool) -> Report {
-    let mut report = run(plan, None, keeps_records);
-    report.violation.take_if(|violation| violation.guarantee == Violation::JOIN_AFTER_FAILURE);
-    report
+    run(plan, None, keeps_records)
 }

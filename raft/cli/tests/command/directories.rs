@@ -18,7 +18,7 @@ fn damage_command(directory: &std::path::Path) {
     let found = (start..start + 4096).step_by(16).any(|offset| {
         flip(offset);
         let log = quorate::storage::inspect(&directory.join("log")).unwrap().log.unwrap();
-        let is_hit = log.groups[0].damaged.iter().any(|entries| entries.first > 1);
+        let is_hit = log.groups[1].damaged.iter().any(|entries| entries.first > 1);
         if !is_hit {
             flip(offset);
         }
@@ -52,16 +52,16 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
 
     cluster.servers.clear();
     // A server with a durable state machine has such a directory.
-    std::fs::create_dir_all(directory.join("states/0-1")).unwrap();
+    std::fs::create_dir_all(directory.join("states/1-1")).unwrap();
     let closed = inspect(&["--json"]);
     let json: serde_json::Value = serde_json::from_str(&closed.output).unwrap();
     assert_eq!(
         (closed.code, &json["is_closed"], &json["groups"][0]["replica"]),
         (0, &true.into(), &1.into())
     );
-    assert_eq!(json["states"][0], "states/0-1");
+    assert_eq!(json["states"][0], "states/1-1");
     let with_state = inspect(&[]);
-    assert!(with_state.output.contains("states/0-1\n  a state on disk, not checked"), "{with_state:?}");
+    assert!(with_state.output.contains("states/1-1\n  a state on disk, not checked"), "{with_state:?}");
 
     let segment = directory.join("log").join(json["segments"][0]["file"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
@@ -81,7 +81,7 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
     assert!(damaged.output.contains("  closed\n"), "it reads on: {damaged:?}");
     let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
     assert!(
-        json["damage"][0]["offset"].is_u64() && json["groups"][0]["damaged"][0]["first"].is_u64(),
+        json["damage"][0]["offset"].is_u64() && json["groups"][1]["damaged"][0]["first"].is_u64(),
         "{json}"
     );
 

@@ -55,6 +55,5 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
         assert_eq!(ran.code, 0, "{ran:?}");
     }
     assert_eq!(group.call(Divide { among: 4 }), Ok(25));
-    assert_eq!(cluster.run(&["resume", "--group", "shares"]).code, 0);
     cluster.wait_until_all_is_well();
 }

@@ -53,7 +53,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
     wait_until("the last server knows no leader", || {
         let ran = cluster.run(&["status"]);
         ran.output.contains(", no leader\n")
-            && ran.output.contains("there is no leader, so commands are refused")
+            && ran.output.matches("there is no leader, so commands are refused").count() == 1
     });
     let transfer = cluster.run(&["transfer", "n1"]);
     assert_eq!(transfer.code, 3, "{transfer:?}");
@@ -73,7 +73,7 @@ fn members_and_groups_show_who_is_where() {
         .collect();
     groups[0].call(()).unwrap();
     wait_until("the group has a leader", || {
-        cluster.run(&["groups"]).output.contains("  g1     orders  127.")
+        cluster.run(&["groups"]).output.contains("  g2     orders  127.")
     });
     let members = cluster.run(&["members", "--group", "orders", "--json"]);
     let members = json(&members);

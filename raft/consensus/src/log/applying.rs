@@ -56,28 +56,7 @@ impl Log {
         if !self.has_applicable() {
             return Ok(());
         }
-        let (first, last) = (self.applying.next(), self.applicable());
-        match self.runs.of_newest(first, last).map(|run| (run.bytes(), run)) {
-            Some((bytes, run)) if bytes <= max_bytes => {
-                // A state machine that misses an entry differs from all others from then on.
-                debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply is {first}");
-                debug_assert_eq!(run.last_index(), Some(last), "everything up to {last} may be applied");
-                entries.push(run);
-                self.record_applying(last, bytes);
-                Ok(())
-            }
-            _ => self.take_applicable_runs(last, max_bytes, entries),
-        }
-    }
-
-    /// Does the same for entries that are in several runs, or only in storage.
-    fn take_applicable_runs(
-        &mut self,
-        applicable: LogIndex,
-        max_bytes: usize,
-        entries: &mut Vec<Entries>,
-    ) -> Result<(), StorageError> {
-        let (before, mut bytes) = (self.applying, 0_usize);
+        let (before, applicable, mut bytes) = (self.applying, self.applicable(), 0_usize);
         while self.applying < applicable {
             let first = self.applying.next();
             let bytes_left = max_bytes.saturating_sub(bytes);
@@ -102,6 +81,7 @@ impl Log {
                 run = run.prefix_of_bytes(bytes_left);
                 weight = run.bytes();
             }
+            // A state machine that misses an entry differs from all others from then on.
             debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply is {first}");
             let Some(last) = run.last_index() else { break };
             debug_assert!(last <= applicable, "entry {last} may not be applied yet, only up to {applicable}");
@@ -114,7 +94,7 @@ impl Log {
             "there are entries to apply after {before}, and none was handed out"
         );
         if self.applying > before {
-            self.record_applying(self.applying, bytes);
+            self.record_applying(bytes);
         }
         Ok(())
     }
@@ -131,13 +111,13 @@ impl Log {
         Ok(snapshot)
     }
 
-    /// Records that entries up to `last`, of `bytes` in all, were handed out to be applied.
-    fn record_applying(&mut self, last: LogIndex, bytes: usize) {
+    /// Records that the latest entries, of `bytes` in all, were handed out to be applied.
+    fn record_applying(&mut self, bytes: usize) {
+        let last = self.applying;
         debug_assert!(
             self.batches.back().is_none_or(|(before, _)| *before < last),
             "the batch up to {last} does not follow the one before it"
         );
-        self.applying = last;
         self.batches.push_back((last, bytes));
         self.applying_bytes += bytes;
     }

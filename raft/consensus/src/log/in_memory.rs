@@ -1,7 +1,7 @@
 //! The part of a log that is in memory, as shared runs that follow one another.
 
 use alloc::{collections::VecDeque, vec::Vec};
-use core::mem::{replace, take};
+use core::mem::take;
 
 use crate::{
     entries::Entries,
@@ -16,15 +16,11 @@ const MAX_USUAL_LENGTH: usize = 256;
 pub(crate) struct InMemoryLog {
     /// The last entry before these runs.
     base: EntryId,
-    /// The latest closed run. Almost all accesses are to this one. It is empty only if there are no closed runs.
-    newest: Entries,
-    /// The first index of `newest`. If there are no closed runs, this has no meaning.
-    newest_first: LogIndex,
+    /// The closed runs, oldest first. None of them is empty.
+    closed: VecDeque<Entries>,
     /// The last entry of the closed runs, or the base if there are none.
     closed_last: EntryId,
     closed_bytes: usize,
-    /// The other closed runs.
-    older: VecDeque<Entries>,
     open: Vec<Entry>,
     /// The number of entries for which the next open run reserves memory.
     usual_length: usize,
@@ -36,11 +32,9 @@ impl InMemoryLog {
     pub(crate) fn after(base: EntryId) -> Self {
         Self {
             base,
-            newest: Entries::EMPTY,
-            newest_first: base.index.next(),
+            closed: VecDeque::new(),
             closed_last: base,
             closed_bytes: 0,
-            older: VecDeque::new(),
             open: Vec::new(),
             usual_length: 1,
             last: base,
@@ -134,36 +128,16 @@ impl InMemoryLog {
                 "run {first} to {last} does not follow {}",
                 self.closed_last
             );
-            self.newest_first = self.closed_last.index.next();
             self.closed_last = last;
             self.last = last;
             self.closed_bytes += run.bytes();
-            let before = replace(&mut self.newest, run);
-            if !before.is_empty() {
-                self.older.push_back(before);
-            }
+            self.closed.push_back(run);
         }
     }
 
-    /// Removes and returns the latest closed run.
-    fn pop_newest(&mut self) -> Entries {
-        let before = self.older.pop_back().unwrap_or_default();
-        replace(&mut self.newest, before)
-    }
-
-    /// The oldest closed run. It is empty if there are none.
-    fn oldest(&self) -> &Entries {
-        self.older.front().unwrap_or(&self.newest)
-    }
-
-    fn pop_oldest(&mut self) -> Entries {
-        self.older.pop_front().unwrap_or_else(|| take(&mut self.newest))
-    }
-
-    /// Updates the bounds of the latest closed run after some runs were removed.
-    fn record_newest(&mut self) {
-        self.closed_last = self.newest.last_id().unwrap_or(self.base);
-        self.newest_first = self.newest.first_index().unwrap_or(self.base.index.next());
+    /// Updates the last entry of the closed runs after some of them were removed.
+    fn update_closed_last(&mut self) {
+        self.closed_last = self.closed.back().and_then(Entries::last_id).unwrap_or(self.base);
     }
 
     /// Replaces everything after `previous` by `entries`.
@@ -179,15 +153,16 @@ impl InMemoryLog {
     /// Removes everything after `previous`. If that is before the base, entries that are only in storage are replaced
     /// too.
     fn truncate_after(&mut self, previous: EntryId) {
-        while self.newest.last_id().is_some_and(|last| last.index > previous.index) {
-            let run = self.pop_newest();
+        while self.closed_last.index > previous.index
+            && let Some(run) = self.closed.pop_back()
+        {
             self.closed_bytes -= run.bytes();
-            self.record_newest();
+            self.update_closed_last();
             self.push_run(run.slice(self.base.index.next(), previous.index));
         }
         if previous.index < self.base.index {
             self.base = previous;
-            self.record_newest();
+            self.update_closed_last();
         }
         self.last = previous;
         debug_assert!(
@@ -198,25 +173,17 @@ impl InMemoryLog {
         self.check_bytes();
     }
 
-    /// Returns the closed entries in `first..=last` if all of them are in the latest run, which is almost always so.
-    #[inline]
-    pub(crate) fn of_newest(&self, first: LogIndex, last: LogIndex) -> Option<Entries> {
-        if first < self.newest_first || self.newest.is_empty() {
-            return None;
-        }
-        let is_whole = first == self.newest_first && last == self.closed_last.index;
-        Some(if is_whole { self.newest.clone() } else { self.newest.slice(first, last) })
-    }
-
-    /// Returns the position of the older run that has `index`. If it is in the latest run, this is the position after
-    /// all older ones.
+    /// Returns the position of the closed run that has `index`.
     fn position(&self, index: LogIndex) -> usize {
-        self.older.partition_point(|run| run.last_index().is_some_and(|last| last < index))
+        self.closed.partition_point(|run| run.last_index() < Some(index))
     }
 
     /// Returns the closed run that has `index`.
+    #[inline]
     pub(crate) fn run_at(&self, index: LogIndex) -> &Entries {
-        let run = self.older.get(self.position(index)).unwrap_or(&self.newest);
+        // There may be thousands of runs, and almost all accesses are to the latest one.
+        let latest = self.closed.back().filter(|run| run.first_index() <= Some(index));
+        let run = latest.unwrap_or_else(|| &self.closed[self.position(index)]);
         debug_assert!(run.first_index() <= Some(index), "entry {index} is before {run}");
         debug_assert!(run.last_index() >= Some(index), "entry {index} is after {run}");
         run
@@ -224,15 +191,15 @@ impl InMemoryLog {
 
     /// Returns the closed entries in `first..=last`, in one part for each run.
     pub(crate) fn between(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = Entries> {
-        let runs = self.older.range(self.position(first)..).chain([&self.newest]);
+        let runs = self.closed.range(self.position(first)..);
         runs.map(move |run| run.slice(first, last)).take_while(|run| !run.is_empty())
     }
 
     /// Adds the closed entries from `first` on to `entries`, in one part for each run.
     pub(crate) fn add_since(&self, first: LogIndex, entries: &mut Vec<Entries>) {
-        match self.of_newest(first, self.closed_last.index) {
-            Some(newest) => entries.push(newest),
-            None => entries.extend(self.between(first, self.closed_last.index)),
+        match self.closed.back() {
+            Some(latest) if latest.first_index() == Some(first) => entries.push(latest.clone()),
+            _ => entries.extend(self.between(first, self.closed_last.index)),
         }
     }
 
@@ -241,11 +208,8 @@ impl InMemoryLog {
     /// Usually these are a part of one run, and nothing is copied. When a follower catches up over many small runs,
     /// they are copied into one larger run. Only the entries are copied, and not their payloads.
     pub(crate) fn gather(&self, first: LogIndex, max_bytes: usize) -> Entries {
-        if let Some(newest) = self.of_newest(first, self.closed_last.index) {
-            return newest.prefix_of_bytes(max_bytes);
-        }
         let run = self.run_at(first).slice(first, self.closed_last.index);
-        if run.bytes() > max_bytes {
+        if run.last_index() == Some(self.closed_last.index) || run.bytes() > max_bytes {
             return run.prefix_of_bytes(max_bytes);
         }
         let mut bytes = 0_usize;
@@ -264,42 +228,36 @@ impl InMemoryLog {
     pub(crate) fn compact(&mut self, index: LogIndex) {
         self.close();
         let Some(term) = self.term(index) else { return };
-        while self.oldest().first_index().is_some_and(|first| first <= index) {
-            let run = self.pop_oldest();
+        while self.closed.front().is_some_and(|run| run.first_index() <= Some(index))
+            && let Some(run) = self.closed.pop_front()
+        {
             self.closed_bytes -= run.bytes();
             let rest = run.slice(index.next(), self.last.index);
             if !rest.is_empty() {
                 self.closed_bytes += rest.bytes();
-                if self.newest.is_empty() {
-                    self.newest = rest;
-                } else {
-                    self.older.push_front(rest);
-                }
+                self.closed.push_front(rest);
             }
         }
         self.base = EntryId { term, index };
-        self.record_newest();
+        self.update_closed_last();
         self.check_bytes();
     }
 
     /// Removes whole runs up to `index`, oldest first, until at most `max_bytes` are left in memory.
-    #[inline]
     pub(crate) fn release(&mut self, index: LogIndex, max_bytes: usize) {
-        if self.closed_bytes > max_bytes {
-            self.release_runs(index, max_bytes);
-        }
-    }
-
-    fn release_runs(&mut self, index: LogIndex, max_bytes: usize) {
         while self.closed_bytes > max_bytes {
-            let Some(last) = self.oldest().last_id().filter(|last| last.index <= index) else { break };
+            let Some(last) =
+                self.closed.front().and_then(Entries::last_id).filter(|last| last.index <= index)
+            else {
+                break;
+            };
             debug_assert!(last.index > self.base.index, "run {last} is released after {}", self.base);
             self.base = last;
-            self.closed_bytes -= self.pop_oldest().bytes();
+            self.closed_bytes -= self.closed.pop_front().map_or(0, |run| run.bytes());
         }
         // There may be many runs, and this is called often, so only the case in which the sum is obvious is checked.
         debug_assert!(
-            !self.newest.is_empty() || self.closed_bytes == 0,
+            !self.closed.is_empty() || self.closed_bytes == 0,
             "there are no closed runs, and {} bytes are left",
             self.closed_bytes
         );
@@ -309,14 +267,14 @@ impl InMemoryLog {
     fn check_bytes(&self) {
         debug_assert_eq!(
             self.closed_bytes,
-            self.older.iter().chain([&self.newest]).map(|run| run.bytes()).sum::<usize>(),
+            self.closed.iter().map(Entries::bytes).sum::<usize>(),
             "the size of the closed runs was miscounted"
         );
     }
 
     /// Checks that the runs follow one another without gaps, from the base to the last entry.
     pub(crate) fn check(&self) {
-        let Self { base, newest, newest_first, closed_last, last, .. } = self;
+        let Self { base, closed, closed_last, last, .. } = self;
         assert!(
             base.index <= closed_last.index,
             "the runs begin after {base}, and end before that at {closed_last}"
@@ -329,24 +287,10 @@ impl InMemoryLog {
             "{open} entries follow {closed_last}, and {} are open",
             self.open.len()
         );
-        assert!(
-            newest.last_id().unwrap_or(*base) == *closed_last,
-            "the latest run {newest} does not end at {closed_last}"
-        );
-        let first = self.oldest().first_index().unwrap_or(base.index.next());
+        let end = closed.back().map_or(Some(*base), Entries::last_id);
+        assert!(end == Some(*closed_last), "the latest run ends at {end:?}, and not at {closed_last}");
+        let first = closed.front().and_then(Entries::first_index).unwrap_or(base.index.next());
         assert!(first == base.index.next(), "the first run begins at {first}, and not after {base}");
-        if newest.is_empty() {
-            assert!(
-                self.older.is_empty(),
-                "{} runs are older than the latest, which is empty",
-                self.older.len()
-            );
-        } else {
-            assert!(
-                newest.first_index() == Some(*newest_first),
-                "the latest run {newest} does not begin at {newest_first}"
-            );
-        }
     }
 }
 
@@ -389,7 +333,7 @@ mod tests {
                 runs.push(Entry::command(EntryId::new(1, index), "x"));
             }
             runs.close();
-            assert_eq!(runs.newest.len(), length);
+            assert_eq!(runs.closed.back().unwrap().len(), length);
             assert!(runs.open.capacity() <= 1, "{} after {length}", runs.open.capacity());
         }
     }

@@ -17,7 +17,7 @@ mod applying;
 pub(crate) mod in_memory;
 mod unstable;
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 
 use unstable::Unstable;
 
@@ -27,7 +27,6 @@ use super::{
     entry::{Entry, EntryKind, Proposal},
     error::NewError,
     quorum::{ConfChange, Membership},
-    small_queue::SmallQueue,
     storage::{HardState, RaftState, Snapshot, Storage, StorageError},
     types::{EntryId, LogIndex, Term, Tick},
 };
@@ -48,7 +47,7 @@ pub(super) struct Log {
     applying: LogIndex,
     applied: LogIndex,
     /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of each.
-    batches: SmallQueue<(LogIndex, usize)>,
+    batches: VecDeque<(LogIndex, usize)>,
     /// The size of all these batches.
     applying_bytes: usize,
     max_applying_bytes: usize,
@@ -111,7 +110,7 @@ impl Log {
             committed: commit.max(snapshot).max(applied),
             applying: applied,
             applied,
-            batches: SmallQueue::EMPTY,
+            batches: VecDeque::new(),
             applying_bytes: 0,
             max_applying_bytes: config.max_applying_bytes,
             max_bytes_in_memory: config.max_log_bytes_in_memory,

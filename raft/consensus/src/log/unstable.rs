@@ -1,9 +1,8 @@
 //! Tracks which entries are being written, and how far the log is durable.
 
-use crate::{
-    small_queue::SmallQueue,
-    types::{LogIndex, Tick},
-};
+use alloc::collections::VecDeque;
+
+use crate::types::{LogIndex, Tick};
 
 /// The writes that were handed out with `Ready`s.
 ///
@@ -15,7 +14,7 @@ pub(super) struct Unstable {
     /// The last entry that was handed out to be written.
     handed_out: LogIndex,
     /// The writes that are in progress and change the log, oldest first.
-    pending: SmallQueue<PendingWrite>,
+    pending: VecDeque<PendingWrite>,
     /// The log is durable up to this index.
     durable: LogIndex,
     /// The number of the latest write that replaces entries.
@@ -36,7 +35,7 @@ impl Unstable {
         Self {
             next_number: 1,
             handed_out: last,
-            pending: SmallQueue::EMPTY,
+            pending: VecDeque::new(),
             durable: last,
             replacing: 0,
             oldest: (0, Tick::default()),
@@ -72,7 +71,7 @@ impl Unstable {
         self.handed_out = self.handed_out.min(index.previous());
         self.durable = self.durable.min(index.previous());
         // Writes that are in progress now only count for the entries before `index`.
-        for write in self.pending.iter_mut() {
+        for write in &mut self.pending {
             write.last = write.last.min(index.previous());
         }
     }

@@ -1,12 +1,14 @@
 //! The window of appends that were sent to one follower and are not acknowledged yet.
 
-use crate::{small_queue::SmallQueue, types::LogIndex};
+use alloc::collections::VecDeque;
+
+use crate::types::LogIndex;
 
 /// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
 #[derive(Clone, Debug)]
 pub(crate) struct Inflight {
     /// The last index and the size of each append, oldest first.
-    appends: SmallQueue<(LogIndex, usize)>,
+    appends: VecDeque<(LogIndex, usize)>,
     bytes: usize,
     max_appends: usize,
     max_bytes: usize,
@@ -15,7 +17,7 @@ pub(crate) struct Inflight {
 impl Inflight {
     /// Creates an empty window. It always has room for one append, however large that is.
     pub(crate) fn new(max_appends: usize, max_bytes: usize) -> Self {
-        Self { appends: SmallQueue::EMPTY, bytes: 0, max_appends, max_bytes }
+        Self { appends: VecDeque::new(), bytes: 0, max_appends, max_bytes }
     }
 
     /// Whether the leader has to wait for an acknowledgement before it sends more.

@@ -1,8 +1,8 @@
 //! Messages that the driver has not taken yet.
 
-use alloc::vec::Vec;
+use alloc::{collections::VecDeque, vec::Vec};
 
-use crate::{message::Envelope, small_queue::SmallQueue};
+use crate::message::Envelope;
 
 /// The messages of a node, until the driver takes them.
 #[derive(Default)]
@@ -11,7 +11,7 @@ pub(crate) struct Outbox {
     pub(crate) immediate: Vec<Envelope>,
     /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true. On a follower, this
     /// usually is one acknowledgement.
-    held: SmallQueue<(u64, Envelope)>,
+    held: VecDeque<(u64, Envelope)>,
     /// All writes up to this number are durable.
     pub(crate) persisted: u64,
 }
@@ -26,7 +26,7 @@ impl Outbox {
     /// Whether a message waits for `write`, which is the latest one.
     #[inline]
     pub(crate) fn waits_for(&self, write: u64) -> bool {
-        !self.held.is_empty() && self.held.back().is_some_and(|(number, _)| *number == write)
+        self.held.back().is_some_and(|(number, _)| *number == write)
     }
 
     /// The messages that wait for `write`.

@@ -55,8 +55,10 @@ impl Checker {
 
     /// Returns how many committed entries of the main group a machine lacks, if its node runs.
     pub(crate) fn lag(&self, host: usize) -> Option<u64> {
-        let last = self.nodes.get(&(host, GroupId::MAIN))?.last.index;
-        Some(self.groups.get(&GroupId::MAIN)?.commit.0.saturating_sub(last.0))
+        // A bare node has only one group.
+        let main = if self.groups.contains_key(&GroupId::MAIN) { GroupId::MAIN } else { GroupId::DEFAULT };
+        let last = self.nodes.get(&(host, main))?.last.index;
+        Some(self.groups.get(&main)?.commit.0.saturating_sub(last.0))
     }
 }
 

@@ -195,7 +195,7 @@ pub enum Action {
         /// A server that gets a corrected program early, and loses its power during the skip.
         corrected: Option<Target>,
         /// How long after the beginning of the skip that happens. Zero means that the server has the corrected program from
-        /// the beginning, and then stays down until the operator has overridden it.
+        /// the beginning, and then stays down for longer than an attempt to skip waits.
         #[serde(with = "serde_micros")]
         after: Duration,
     },
@@ -334,7 +334,7 @@ pub enum Bug {
     Apply,
     /// `apply` ends the process.
     Abort,
-    /// `advance_time` panics from then on.
+    /// `advance_time` panics from then on. That cannot be skipped, so the operator corrects the program.
     Timer,
 }
 

@@ -142,8 +142,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn groups(&self) -> Vec<GroupOverview>;
     fn read_replicas(&self) -> Vec<u64>;
     fn differences(&self) -> Vec<Comparison>;
-    /// Returns the groups for which the server's report advises `quorate resume`.
-    fn suspended(&self) -> Vec<usize>;
+    fn status(&self) -> NodeStatus;
     fn stop(&self) -> Result<(), StopReason>;
 
     /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
@@ -328,17 +327,16 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         self.server.groups()
     }
 
+    fn status(&self) -> NodeStatus {
+        self.server.status()
+    }
+
     fn read_replicas(&self) -> Vec<u64> {
         self.server.report().learners
     }
 
     fn differences(&self) -> Vec<Comparison> {
         self.server.report().differences
-    }
-
-    fn suspended(&self) -> Vec<usize> {
-        let suspended = self.server.report().conditions.into_iter().filter(|it| it.name == "suspended");
-        suspended.map(|it| it.group.trim_start_matches('g').parse().unwrap_or(0)).collect()
     }
 
     fn stop(&self) -> Result<(), StopReason> {

@@ -12,10 +12,7 @@ use super::{
     Abort, Step, TICK,
     checks::{
         growth::Growth,
-        liveness::{
-            PROGRESS, backlog_time, is_join_stuck, liveness_phase, unserved, why_diverged,
-            why_group_unsettled,
-        },
+        liveness::{PROGRESS, backlog_time, liveness_phase, unserved, why_diverged, why_group_unsettled},
         repairs::{Repairs, await_repairs, check_log_before_start},
     },
     clients::{Caller, Clients, OneShot},
@@ -199,10 +196,11 @@ impl ServerCluster {
         let limit = self.context.plan.liveness_phase;
         self.run_until(limit, |cluster| trouble(cluster).is_none())?;
         let Some(trouble) = trouble(self) else { return Ok(()) };
-        let is_stuck = is_join_stuck(&self.hosts);
-        self.context.lock().counts.add(Count::StuckJoins, is_stuck.into());
-        let guarantee = if is_stuck { Violation::JOIN_AFTER_FAILURE } else { Violation::RECOVERY };
-        Err(self.context.violate(0, guarantee, format!("{limit:?} after the last fault, {trouble}")))
+        Err(self.context.violate(
+            0,
+            Violation::RECOVERY,
+            format!("{limit:?} after the last fault, {trouble}"),
+        ))
     }
 
     /// Waits a while until the cluster has settled. Skips the action if it has not.

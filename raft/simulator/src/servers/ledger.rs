@@ -40,8 +40,8 @@ pub(super) struct Contents {
     pub(super) is_marked: bool,
     /// The numbers of the [planted](panics) commands that were applied. No reply shows them.
     pub(super) poisons: BTreeSet<u64>,
-    /// Whether `advance_time` fails.
-    has_broken_timer: bool,
+    /// The planted bug because of which `advance_time` fails.
+    broken_timer: Option<u64>,
     /// The state of the user's workload, if there is one.
     pub(super) user: Option<UserState>,
     /// Instead of `user`, in a view of a user's state on disk.
@@ -106,8 +106,6 @@ pub(super) enum Command {
     Costly(usize, Duration),
     /// Has this bug. It is not counted as a command.
     Poison(u64, Bug),
-    /// Repairs the timer. It is not counted either.
-    Defuse,
 }
 
 impl Command {
@@ -126,8 +124,7 @@ impl Command {
             | Self::BackgroundGet
             | Self::GetUser(..)
             | Self::Costly(..)
-            | Self::Poison(..)
-            | Self::Defuse => None,
+            | Self::Poison(..) => None,
         }
     }
 }
@@ -159,9 +156,9 @@ impl Contents {
 
     pub(super) fn apply(&mut self, command: &Command) -> View {
         match *command {
-            Command::Poison(_, Bug::Timer) => self.has_broken_timer = true,
+            Command::Poison(number, Bug::Timer) => self.broken_timer = Some(number),
             Command::Costly(..) => return self.query(command).unwrap_or_default(),
-            Command::Defuse => self.has_broken_timer = false,
+
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
                 let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());
@@ -247,9 +244,7 @@ impl Contents {
 
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
-        if self.has_broken_timer {
-            failures::fail();
-        }
+        self.broken_timer.into_iter().for_each(failures::fail_in_timer);
         self.user.iter_mut().for_each(|user| user.advance_time(passed));
         self.compare_user(Cause::Time);
         self.view.has_lease &= self.clock < self.lease_end;

@@ -88,8 +88,7 @@ pub(super) struct Status {
     pub(super) differences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
-    /// The groups whose timers are suspended.
-    pub(super) suspended: Vec<usize>,
+
     /// The incarnation of each group that the program has started.
     pub(super) started: BTreeMap<usize, u64>,
 }
@@ -214,10 +213,22 @@ impl Program {
 
     /// Checks that a replica which was deleted does not come back under its node id. It would not know its votes.
     fn check_replica_ids(&self, context: &Context) {
+        let server = self.server.status().core.id;
         for (group, (_, handle)) in self.all_groups() {
             let (Some(id), node) = (handle.id(), handle.status().map(|status| status.core.id)) else {
                 continue;
             };
+            // A replica that this server must still have is only being restarted, for a skip, a rebuild or a repair.
+            let is_placed = |overview: &GroupOverview| {
+                let addresses = self.server.addresses();
+                let own = addresses.iter().find(|(node, _)| *node == server);
+                let is_own = |address: &String| own.is_some_and(|(_, own)| own == address);
+                overview.id == id
+                    && (overview.is_moving || overview.servers.iter().chain(&overview.learners).any(is_own))
+            };
+            if node.is_none() && (id == GroupId::MAIN || self.server.groups().iter().any(is_placed)) {
+                continue;
+            }
             let mut replicas = self.replicas.lock();
             let (current, deleted) = replicas.entry(id).or_default();
             deleted.extend(std::mem::replace(current, node).filter(|before| Some(*before) != node));
@@ -229,8 +240,8 @@ impl Program {
 
     /// Publishes the server's status until it stops, and returns the reason.
     fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
-        let main = self.server.main_group();
-        while let Some(status) = main.status() {
+        loop {
+            let status = self.server.status();
             if let Some(reason) = status.stopped {
                 return reason;
             }
@@ -269,7 +280,7 @@ impl Program {
                 sessions: status.session_usage,
                 differences: self.server.differences(),
                 failures,
-                suspended: self.server.suspended(),
+
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
             check_alarms(context, &status.differences);

@@ -30,9 +30,9 @@ impl Trace {
         Self { records: keeps_records.then(Vec::new), ..Self::default() }
     }
 
-    /// Adds a record about the main group, or about all groups.
+    /// Adds a record about group 0, or about all groups.
     pub(crate) fn record(&mut self, at: Duration, node: Option<NodeId>, what: What) {
-        self.record_in(at, GroupId::MAIN, node, what);
+        self.record_in(at, GroupId::DEFAULT, node, what);
     }
 
     pub(crate) fn record_in(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
@@ -46,7 +46,7 @@ impl Trace {
 
     /// Adds a record that is not part of the hash, because it is only created if records are kept.
     pub(crate) fn annotate(&mut self, at: Duration, what: What) {
-        self.push(at, GroupId::MAIN, None, what);
+        self.push(at, GroupId::DEFAULT, None, what);
     }
 
     fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {

@@ -7,6 +7,7 @@ mod bootstrap;
 mod cluster;
 mod failover;
 mod files;
+mod groups;
 mod network;
 mod overload;
 mod threads;

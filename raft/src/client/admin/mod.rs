@@ -206,8 +206,9 @@ impl Admin {
     /// (`n3`).
     ///
     /// **The old state of the replica is lost.** When the operation has finished, the new one is durable. Meanwhile the
-    /// replica still votes and stores the log, but applies nothing and answers no clients. If the copy fails, the replica
-    /// continues with its old state. [The guide](crate::guide::determinism) says how to choose `from`.
+    /// replica is stopped, so the operation is refused if a group with three or more voters would lack its majority. If
+    /// the copy fails, the replica continues with its old state. [The guide](crate::guide::determinism) says how to
+    /// choose `from`.
     pub fn rebuild(
         &self,
         group: Option<&str>,

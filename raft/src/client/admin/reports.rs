@@ -148,7 +148,7 @@ impl RemoteAdmin {
         )
     }
 
-    /// Like `find_group`, but a group that exists is also found while the main group has no leader.
+    /// Like `find_group`, but a group that exists is also found while the metadata have no leader.
     fn find_group_anywhere(&self, name: &str) -> Result<GroupId, OperationError> {
         match self.request(&Request::FindGroup { name: name.to_owned(), must_exist: false }) {
             Ok(Response::Group(group)) => Ok(group),

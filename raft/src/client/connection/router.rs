@@ -296,8 +296,11 @@ impl Router {
         lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
-        // A server without a replica knows no leader, but finds it when it forwards a command.
-        let known_leader = if has_replica { leader.as_deref() } else { Some("") };
+        // A server without a replica knows no leader, but finds it when it forwards a command. That is of no use while the
+        // current server leads and is alive.
+        let has_leader =
+            state.is_leader && state.current.as_ref().is_some_and(|current| !current.is_suspect());
+        let known_leader = if has_replica { leader.as_deref() } else { (!has_leader).then_some("") };
         let is_rerouted =
             follows && !leads && known_leader.is_some_and(|leader| state.should_reroute(source, leader));
         if is_rerouted {
@@ -318,7 +321,7 @@ impl Router {
         });
         let mut better = Vec::new();
         if state.is_current(source) {
-            state.is_forwarded = !has_replica;
+            (state.is_forwarded, state.is_leader) = (!has_replica, leads);
             better = if has_replica {
                 Vec::from_iter(leader.filter(|_| follows && !leads))
             } else {

@@ -34,6 +34,8 @@ pub(super) struct RouterState {
     responded_at: Option<Instant>,
     /// Whether that server has said that it has no replica.
     pub(super) is_forwarded: bool,
+    /// Whether it has said that it leads.
+    pub(super) is_leader: bool,
     /// How often commands were moved to a server that does not lead, since the last response.
     pub(super) reroutes: u32,
     /// The server from which commands were last moved away. A server that forwards them is better than that one.
@@ -94,7 +96,8 @@ impl RouterState {
 
     pub(super) fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
         if connection.is_none_or(|connection| !self.is_current(connection)) {
-            (self.current, self.responded_at, self.is_forwarded) = (connection.cloned(), None, false);
+            (self.current, self.responded_at) = (connection.cloned(), None);
+            (self.is_forwarded, self.is_leader) = (false, false);
         }
     }
 

@@ -65,17 +65,7 @@ impl Remote {
             }
             (Event::SessionEnded | Event::AnswerLost | Event::Delivered, _) => {}
         }
-        let apply = |command| match replica.apply(command) {
-            SessionResponse::Applied(count) => {
-                SessionResponse::Applied(Reply::User(count.to_string().into()))
-            }
-            SessionResponse::Opened(id) => SessionResponse::Opened(id),
-            SessionResponse::Refused(refusal) => SessionResponse::Refused(refusal),
-            SessionResponse::KeptAlive | SessionResponse::Closed | SessionResponse::Done => {
-                SessionResponse::Done
-            }
-        };
-        let replies = commands.iter().map(apply).map(Some).collect();
+        let replies = commands.iter().map(|command| Some(replica.apply(command))).collect();
         if event == Event::AnswerLost {
             Outcome::Unknown(UnknownReason::Disconnected)
         } else {
@@ -349,9 +339,9 @@ fn a_session_is_closed_when_it_is_dropped_and_its_commands_have_ended() {
     remote.hold();
     let mut calls = [(); 3].map(|()| session.call("command".into()));
     drop(session);
-    assert_eq!(remote.replica.lock().open_sessions(), 1);
+    assert_eq!(remote.replica.lock().table.usage().sessions, 1);
     remote.stop_holding();
-    assert_eq!(remote.replica.lock().open_sessions(), 0);
+    assert_eq!(remote.replica.lock().table.usage().sessions, 0);
     assert_eq!(calls.each_mut().map(|call| count(call.wait(PATIENCE))), [Ok(2), Ok(3), Ok(4)]);
 }
 

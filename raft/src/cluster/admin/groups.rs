@@ -14,7 +14,7 @@ use crate::{
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
-    metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
+    metadata::{GroupChange, GroupReply, Member, MetadataCommand, MetadataReply},
     protocol::{GroupRequest, Response},
     replica::Replica,
     runtime::{Outcome, Refusal, RefusalReason},
@@ -66,10 +66,18 @@ impl Cluster {
         server: NodeId,
         obstacle: &Obstacle,
     ) -> Result<(), OperationError> {
-        self.desired_replica(group, server)?;
+        // A new server is a voter of the main group only when its join has ended.
+        let is_joining = || {
+            group == GroupId::MAIN
+                && self.context.metadata.read().members.get(server).is_some_and(Member::awaits_vote)
+        };
+        if !is_joining() {
+            self.desired_replica(group, server)?;
+        }
         let (name, consequence) =
             (self.name_of(group), format!("{server} cannot lead, because it is not healthy"));
         self.preflight(obstacle, |reports| check_healthy(reports, server, &name, &consequence))?;
+        self.wait_for(obstacle, || Ok(is_joining().then(|| self.why_waiting(server))))?;
         self.transfer_leader(group, server)
     }
 

@@ -89,7 +89,7 @@ impl Cluster {
         match waiting.iter().find(|(node, _)| !has_left(node)) {
             Some((_, reason)) => Err(OperationError::InProgress(format!(
                 "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
-                 it is lost for good, remove it first"
+                 it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
             ))),
             None if members.is_empty() => {
                 refused(format!("no replica has failed at index {index}: check the index and the group"))

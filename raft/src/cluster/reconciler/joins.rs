@@ -23,7 +23,7 @@ use crate::{
     env::Instant,
     group::{GroupId, METADATA_NAME},
     metadata::{ClusterMetadata, MemberChange, MemberState, MetadataCommand},
-    task::any,
+    task::join_all,
 };
 
 /// The pause between two checks of the servers that are joining.
@@ -74,13 +74,7 @@ impl Cluster {
             }
             self.is_running(GroupId::METADATA, node).await.then_some(node)
         };
-        let mut running = BTreeSet::new();
-        any(joining.into_iter().map(check), |node| {
-            running.extend(node);
-            false
-        })
-        .await;
-        running
+        join_all(joining.into_iter().map(check)).await.into_iter().flatten().collect()
     }
 }
 

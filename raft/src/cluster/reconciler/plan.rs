@@ -186,4 +186,18 @@ mod tests {
         assert_eq!(step(&desired, &[1, 2, 3], &[4], &[], &[]), change(&[1, 2, 3], &[]));
         assert_eq!(step(&desired, &[1, 2, 3], &[], &[], &[]), Step::Done);
     }
+
+    #[test]
+    fn without_waiting_only_a_voter_that_is_down_goes_before_its_successor_votes() {
+        let membership = Membership { learners: nodes(&[4]), ..Membership::of_voters(nodes(&[1, 2, 3])) };
+        for (running, expected) in [(&[2, 3, 4][..], change(&[2, 3], &[4])), (&[1, 2, 3, 4], Step::Wait)] {
+            let observed = Observed { running: nodes(running).into_iter().collect(), ..Observed::default() };
+            let desired = desired(&[2, 3, 4], &[]);
+            assert_eq!(desired.next_step(&membership, &observed), Step::Wait);
+            assert_eq!(
+                desired.without_waiting(&membership, &observed).next_step(&membership, &observed),
+                expected
+            );
+        }
+    }
 }

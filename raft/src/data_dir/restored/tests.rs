@@ -3,12 +3,13 @@
 use super::*;
 use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
-    data_dir::{example, write_initial_snapshot},
-    metadata::ClusterMetadata,
+    data_dir::example,
+    sessions::{SessionId, stamp},
+    state_machine::Timestamp,
     storage::LocalFileSystem,
 };
 
-const GROUP: GroupId = GroupId(1);
+const GROUP: GroupId = GroupId(2);
 
 fn change(id: EntryId) -> Entry {
     let data = ConfChange::single(ChangeStep::AddVoter(NodeId(9))).to_data();
@@ -19,29 +20,25 @@ fn change(id: EntryId) -> Entry {
 fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new");
-    let (initial, cluster) = example(3, "orders");
+    let cluster = example(3, "orders").1;
     let predecessor = Predecessor { cluster: 7, free_node: cluster.members.free_node() };
     let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), &path, predecessor);
     let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
     assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
     successor
-        .add_group(
-            GroupId::MAIN,
-            last,
-            Box::new(move |output| write_initial_snapshot(0, Some(ClusterMetadata::new(&initial)), output)),
-        )
+        .add_group(GroupId::METADATA, last, initial_snapshot(SystemState::new(0, 1), Some(&cluster)))
         .unwrap();
     successor.add_group(GROUP, last, Box::new(|output| output.write_all(b"state"))).unwrap();
     let ids = [EntryId::new(3, 41), EntryId::new(5, 42)];
     let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
-    successor.add_entries(GROUP, &Entries::try_from(entries).unwrap()).unwrap();
+    successor.add_entries(GROUP, &entries, &BTreeSet::new()).unwrap();
     let admission = successor.finish().unwrap();
     assert_eq!(admission.node(), NodeId(4), "the predecessor had three servers");
     assert_ne!(admission.initial_members.cluster(), 7);
 
     let log = DiskLog::open(path.join("log"), DiskOptions::default(), logging::discard()).unwrap();
     let only = Membership::of_voters([NodeId(4)]);
-    for (group, last) in [(GroupId::MAIN, EntryId::new(3, 42)), (GROUP, EntryId::new(5, 43))] {
+    for (group, last) in [(GroupId::METADATA, EntryId::new(3, 41)), (GROUP, EntryId::new(5, 43))] {
         let reader = log.group(group, NodeId(4), Membership::default()).unwrap().reader();
         assert_eq!(reader.initial_state().unwrap().membership, only);
         assert_eq!(reader.hard_state().commit, last.index);
@@ -50,6 +47,26 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
         let end = entries.last().unwrap();
         assert_eq!((end.id, end.id.term > Term::ZERO), (last, true));
     }
+}
+
+#[test]
+fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
+    let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
+    let mut successor =
+        RestoredCluster::begin(Arc::new(LocalFileSystem), directory.path(), predecessor).unwrap();
+    successor.add_group(GROUP, EntryId::new(1, 1), Box::new(|_| Ok(()))).unwrap();
+    let entry = |index, command| {
+        let session = SessionId { index: LogIndex(1), nonce: 7 };
+        let command = SessionCommand::Apply { session, sequence: index, first_outstanding: 1, command };
+        Entry::command(
+            EntryId::new(1, index),
+            stamp(command.encode(), Timestamp { term: Term(1), elapsed_ms: 300 }),
+        )
+    };
+    successor.add_entries(GROUP, &[entry(2, "bad".into()), entry(3, "good".into())], &[2].into()).unwrap();
+    let entries =
+        successor.groups[&GROUP].storage.reader().entries(LogIndex(2), LogIndex(3), usize::MAX).unwrap();
+    assert!(entries.iter().eq(&[entry(2, SystemCommand::Skipped.encode()), entry(3, "good".into())]));
 }
 
 #[test]

@@ -4,7 +4,13 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg32;
 
 use super::*;
-use crate::{consensus::Membership, group::replica_on, util::codec};
+use crate::{
+    consensus::Membership,
+    data_dir::example,
+    group::replica_on,
+    metadata::{ClusterMetadata, MemberChange, MetadataCommand, NewMember},
+    util::codec,
+};
 
 fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
     ids.into_iter().collect()
@@ -15,7 +21,23 @@ fn voters(ids: impl IntoIterator<Item = u64>) -> PlacementTargets {
 }
 
 fn create(name: &str, on: &[u64]) -> GroupChange {
-    GroupChange::Create { name: name.to_owned(), servers: on.to_owned(), clock_ms: 1_000 }
+    GroupChange::Create {
+        name: name.to_owned(),
+        servers: on.to_owned(),
+        clock_ms: 1_000,
+        state_type: "Shop".to_owned(),
+    }
+}
+
+/// Returns a table without the main group, which would change with every server.
+fn empty() -> PlacementTable {
+    PlacementTable { last: GroupId::MAIN.0, ..PlacementTable::default() }
+}
+
+impl PlacementTable {
+    fn run(&mut self, change: GroupChange, servers: &PlacementTargets) -> (GroupReply, Option<GroupId>) {
+        self.apply(change, servers, |_, _| None)
+    }
 }
 
 /// Returns the servers of a group's desired members, and whether the group has settled.
@@ -40,46 +62,46 @@ fn adapt(
 fn settle(table: &mut PlacementTable, group: u32) {
     let generation = table.group(GroupId(group)).unwrap().generation;
     let change = GroupChange::Settle { group: GroupId(group), generation };
-    assert_eq!(table.apply(change, &voters([])).0, GroupReply::Done);
+    assert_eq!(table.run(change, &voters([])).0, GroupReply::Done);
 }
 
 #[test]
 fn a_group_that_is_created_anew_is_another_one() {
-    let (mut table, all) = (PlacementTable::default(), voters(1..=3));
-    assert_eq!(table.apply(create("a", &[]), &all), (GroupReply::Is(GroupId(1)), Some(GroupId(1))));
-    assert_eq!(table.apply(create("a", &[]), &all), (GroupReply::Is(GroupId(1)), None));
-    let epoch = table.group(GroupId(1)).unwrap().epoch;
+    let (mut table, all) = (empty(), voters(1..=3));
+    assert_eq!(table.run(create("a", &[]), &all), (GroupReply::Is(GroupId(2)), Some(GroupId(2))));
+    assert_eq!(table.run(create("a", &[]), &all), (GroupReply::Is(GroupId(2)), None));
+    let epoch = table.group(GroupId(2)).unwrap().epoch;
     for _ in 0..2 {
-        assert_eq!(table.apply(GroupChange::Remove(GroupId(1)), &all).0, GroupReply::Done);
+        assert_eq!(table.run(GroupChange::Remove(GroupId(2)), &all).0, GroupReply::Done);
     }
-    assert!(table.find("a").is_none() && table.was_removed(GroupId(1)));
-    assert!(!table.was_removed(GroupId(2)), "it may be created any moment");
-    table.apply(create("a", &[]), &all);
-    assert_eq!(table.find("a"), Some(GroupId(2)));
-    assert!(table.group(GroupId(2)).unwrap().epoch > epoch, "tokens of the old group must not win");
+    assert!(table.find("a").is_none() && table.was_removed(GroupId(2)));
+    assert!(!table.was_removed(GroupId(3)), "it may be created any moment");
+    table.run(create("a", &[]), &all);
+    assert_eq!(table.find("a"), Some(GroupId(3)));
+    assert!(table.group(GroupId(3)).unwrap().epoch > epoch, "tokens of the old group must not win");
 }
 
 #[test]
 fn replicas_go_to_the_servers_that_have_the_fewest() {
-    let (mut table, all) = (PlacementTable::default(), voters(1..=4));
+    let (mut table, all) = (empty(), voters(1..=4));
     for name in ["a", "b", "c", "d"] {
-        table.apply(create(name, &[]), &all);
+        table.run(create(name, &[]), &all);
     }
-    let placed = [1, 2, 3, 4].map(|group| members(&table, group).0);
+    let placed = [2, 3, 4, 5].map(|group| members(&table, group).0);
     assert_eq!(placed, [[1, 2, 3], [1, 2, 4], [1, 3, 4], [2, 3, 4]]);
-    table.apply(create("e", &[4, 2]), &all);
-    assert_eq!(members(&table, 5), (vec![2, 4], true));
-    assert_eq!(table.apply(create("f", &[4, 7]), &all).0, GroupReply::NoServer(7));
+    table.run(create("e", &[4, 2]), &all);
+    assert_eq!(members(&table, 6), (vec![2, 4], true));
+    assert_eq!(table.run(create("f", &[4, 7]), &all).0, GroupReply::NoServer(7));
 }
 
 #[test]
 fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_another_node() {
-    let (mut table, all) = (PlacementTable::default(), voters(1..=4));
-    table.apply(create("a", &[1, 2, 3]), &all);
-    let replace = |old, new| GroupChange::Replace { group: GroupId(1), old, new };
+    let (mut table, all) = (empty(), voters(1..=4));
+    table.run(create("a", &[1, 2, 3]), &all);
+    let replace = |old, new| GroupChange::Replace { group: GroupId(2), old, new };
     let mut change = |old, new| {
-        let reply = table.apply(replace(old, new), &all).0;
-        (reply, table.group(GroupId(1)).unwrap().clone())
+        let reply = table.run(replace(old, new), &all).0;
+        (reply, table.group(GroupId(2)).unwrap().clone())
     };
     for _ in 0..2 {
         let (reply, placement) = change(3, 4);
@@ -93,56 +115,55 @@ fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_a
     assert_eq!(change(1, 9).0, GroupReply::NoServer(9));
 
     // The desired members were the same two changes ago, but a report from that time does not complete the change.
-    let generation = table.group(GroupId(1)).unwrap().generation - 4;
-    let outdated = GroupChange::Settle { group: GroupId(1), generation };
-    table.apply(outdated, &all);
+    let generation = table.group(GroupId(2)).unwrap().generation - 4;
+    let outdated = GroupChange::Settle { group: GroupId(2), generation };
+    table.run(outdated, &all);
     assert_eq!(table.unsettled().count(), 1);
-    settle(&mut table, 1);
-    let placement = table.group(GroupId(1)).unwrap().clone();
+    settle(&mut table, 2);
+    let placement = table.group(GroupId(2)).unwrap().clone();
     assert_eq!((placement.replica_on(NodeId(3)), table.unsettled().count()), (None, 0));
     assert_eq!(placement.initial_members(), Membership::of_voters([1, 2, 3].map(NodeId)));
 
-    table.apply(replace(4, 3), &all);
-    assert_eq!(table.group(GroupId(1)).unwrap().replica_on(NodeId(3)), Some(replica_on(NodeId(3), 1)));
+    table.run(replace(4, 3), &all);
+    assert_eq!(table.group(GroupId(2)).unwrap().replica_on(NodeId(3)), Some(replica_on(NodeId(3), 1)));
 }
 
 #[test]
 fn groups_follow_the_servers() {
-    let (mut table, alone) = (PlacementTable::default(), voters([1]));
-    table.apply(create("a", &[]), &alone);
-    table.apply(create("b", &[1]), &alone);
+    let (mut table, alone) = (empty(), voters([1]));
+    table.run(create("a", &[]), &alone);
+    table.run(create("b", &[1]), &alone);
     assert_eq!(adapt(&mut table, [1], []), []);
     // The cluster began with one server, and others were added.
-    assert_eq!(adapt(&mut table, 1..=3, []), [GroupId(1)]);
-    assert_eq!(members(&table, 1), (vec![1, 2, 3], false));
-    assert_eq!(members(&table, 2), (vec![1], true), "the application has said where it is to be");
-    settle(&mut table, 1);
+    assert_eq!(adapt(&mut table, 1..=3, []), [GroupId(2)]);
+    assert_eq!(members(&table, 2), (vec![1, 2, 3], false));
+    assert_eq!(members(&table, 3), (vec![1], true), "the application has said where it is to be");
+    settle(&mut table, 2);
 
     // Server 1 leaves. The second group has its only replica there, so it gets one on another server.
-    assert_eq!(adapt(&mut table, 2..=3, []), [GroupId(1), GroupId(2)]);
-    assert_eq!((members(&table, 1).0, members(&table, 2).0), (vec![2, 3], vec![2]));
+    assert_eq!(adapt(&mut table, 2..=3, []), [GroupId(2), GroupId(3)]);
+    assert_eq!((members(&table, 2).0, members(&table, 3).0), (vec![2, 3], vec![2]));
     assert!(table.why_needed(NodeId(1)).is_some(), "the groups may still need its replicas");
-    settle(&mut table, 1);
     settle(&mut table, 2);
+    settle(&mut table, 3);
     assert_eq!(table.why_needed(NodeId(1)), None);
 
     // Another server replaces it.
-    assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(1)]);
-    assert_eq!(members(&table, 1).0, [2, 3, 4]);
+    assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(2)]);
+    assert_eq!(members(&table, 2).0, [2, 3, 4]);
 }
 
 #[test]
 fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
-    let (mut table, learners) = (PlacementTable::default(), |table: &PlacementTable| {
-        table.group(GroupId(1)).unwrap().learners.clone()
-    });
-    table.apply(create("a", &[]), &voters([1]));
-    table.apply(create("b", &[1]), &voters([1]));
-    assert_eq!(adapt(&mut table, [1], [2, 3]), [GroupId(1)]);
-    assert_eq!((members(&table, 1).0, learners(&table)), (vec![1], vec![NodeId(2), NodeId(3)]));
+    let (mut table, learners) =
+        (empty(), |table: &PlacementTable| table.group(GroupId(2)).unwrap().learners.clone());
+    table.run(create("a", &[]), &voters([1]));
+    table.run(create("b", &[1]), &voters([1]));
+    assert_eq!(adapt(&mut table, [1], [2, 3]), [GroupId(2)]);
+    assert_eq!((members(&table, 2).0, learners(&table)), (vec![1], vec![NodeId(2), NodeId(3)]));
     // One join ends, and the other one is cancelled.
     adapt(&mut table, [1, 2], []);
-    assert_eq!((members(&table, 1).0, learners(&table)), (vec![1, 2], vec![]));
+    assert_eq!((members(&table, 2).0, learners(&table)), (vec![1, 2], vec![]));
     assert!(!table.has_replicas_on(NodeId(3)), "a cancelled join waits for no group");
 
     adapt(&mut table, [1, 2, 4], []);
@@ -151,44 +172,108 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
 
 #[test]
 fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
-    let mut table = PlacementTable::default();
-    table.apply(create("a", &[1, 2, 3]), &voters(1..=5));
+    let mut table = empty();
+    table.run(create("a", &[1, 2, 3]), &voters(1..=5));
     table.adapt(&voters(2..=5), &servers([4]));
-    assert_eq!(members(&table, 1).0, [2, 3, 5]);
+    assert_eq!(members(&table, 2).0, [2, 3, 5]);
 }
 
 #[test]
 fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
-    let (mut table, none) = (PlacementTable::default(), BTreeSet::new());
+    let (mut table, none) = (empty(), BTreeSet::new());
     let with_learner = |voter, learner| PlacementTargets { learners: servers([learner]), ..voters([voter]) };
-    table.apply(create("a", &[]), &with_learner(1, 3));
-    assert_eq!(table.group(GroupId(1)).unwrap().initial_members().learners, [NodeId(3)]);
+    table.run(create("a", &[]), &with_learner(1, 3));
+    assert_eq!(table.group(GroupId(2)).unwrap().initial_members().learners, [NodeId(3)]);
     table.adapt(&with_learner(2, 1), &none);
-    assert_eq!(table.group(GroupId(1)).unwrap().learners, [NodeId(1)]);
+    assert_eq!(table.group(GroupId(2)).unwrap().learners, [NodeId(1)]);
     assert!(!table.has_replicas_on(NodeId(3)), "it never had a vote");
     // Server 1 is removed while it still has the only voter.
     table.adapt(&voters([2]), &none);
     assert!(table.has_replicas_on(NodeId(1)));
-    settle(&mut table, 1);
+    settle(&mut table, 2);
     assert!(!table.has_replicas_on(NodeId(1)));
+}
+
+#[test]
+fn a_skip_counts_only_in_its_round_and_generation_and_not_in_a_restored_cluster() {
+    let (mut table, all, group) = (empty(), voters(1..=4), GroupId(2));
+    table.run(create("a", &[1, 2, 3]), &all);
+    table.run(GroupChange::Replace { group, old: 3, new: 4 }, &all);
+    let generation = table.groups[&group].generation;
+    let skip = |index, round, generation| {
+        GroupChange::Skip(Skip { group, index, round, generation, left: vec![NodeId(3)] })
+    };
+    let end = |round| GroupChange::EndSkipRound { group, round };
+    let mut run = |change| {
+        table.run(change, &all);
+        let placement = &table.groups[&group];
+        (placement.skip_round, placement.skipped.clone(), table.last_replica_on(group, NodeId(3)))
+    };
+    for change in [end(0), end(0), skip(7, 0, generation), skip(7, 1, generation - 1)] {
+        assert_eq!(run(change), (1, [].into(), None));
+    }
+    for change in [skip(7, 1, generation), skip(8, 1, generation), end(1)] {
+        assert_eq!(run(change), (2, [7].into(), Some(NodeId(3))));
+    }
+    assert!(!table.has_replicas_on(NodeId(3)));
+    table.supersede(&Supersede {
+        predecessor: 7,
+        node: 5,
+        store: 5,
+        clock_ms: 0,
+        groups: vec![(group, group)],
+    });
+    assert_eq!(table.groups[&group].skipped, [].into());
+}
+
+#[test]
+fn a_group_begins_with_the_lowest_version_that_its_servers_have_reported() {
+    let mut cluster = example(4, "orders").1;
+    for (node, state_type, version) in [(1, "Shop", 3), (2, "Shop", 2), (3, "Other", 3)] {
+        let versions = [(state_type.to_owned(), version)].into();
+        cluster.apply(MetadataCommand::Members(MemberChange::ReportVersions { node, versions }));
+    }
+    for (name, on, version) in [("a", &[1][..], 3), ("b", &[1, 2], 2), ("c", &[1, 3], 1), ("d", &[1, 4], 1)] {
+        let group = cluster.apply(MetadataCommand::Groups(create(name, on))).1[0];
+        assert_eq!(cluster.groups.groups[&group].version, version, "on {on:?}");
+    }
+}
+
+#[test]
+fn the_main_group_has_a_replica_on_every_server() {
+    let change = |cluster: &mut ClusterMetadata, change| {
+        cluster.apply(MetadataCommand::Members(change));
+        let learners =
+            cluster.groups.groups[&GroupId::MAIN].learners.iter().map(|node| node.0).collect::<Vec<_>>();
+        (members(&cluster.groups, 1).0, learners)
+    };
+    let cluster = &mut example(3, "orders").1;
+    assert_eq!(change(cluster, MemberChange::Register(NewMember::new("4:1", 4))), (vec![1, 2, 3], vec![4]));
+    assert_eq!(change(cluster, MemberChange::Settle { node: 4, generation: 0 }), (vec![1, 2, 3, 4], vec![]));
+    let demote = MemberChange::Demote { node: 1, generation: 0, voters: servers(1..=4), down: servers([]) };
+    assert_eq!(change(cluster, demote), (vec![2, 3, 4], vec![1]));
+    let dismiss = MemberChange::Dismiss { node: 2, voters: cluster.members.voters(), down: servers([]) };
+    assert_eq!(change(cluster, dismiss), (vec![3, 4], vec![1]));
+    cluster.apply(MetadataCommand::Groups(GroupChange::Remove(GroupId::MAIN)));
+    assert_eq!(cluster.groups.groups[&GroupId::MAIN].leaving, [NodeId(2)]);
 }
 
 /// The computed fields are correct after any sequence of commands, and after restoring a snapshot.
 #[test]
 fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twice() {
     for seed in 0..100 {
-        let (mut random, mut table) = (Pcg32::seed_from_u64(seed), PlacementTable::default());
+        let (mut random, mut table) = (Pcg32::seed_from_u64(seed), PlacementTable::new(&voters(1..=3), 1));
         let (mut all, mut gone) = (servers(1..=3), BTreeSet::new());
         for step in 0..100 {
-            let group = GroupId(random.random_range(1..=4));
+            let group = GroupId(random.random_range(1..=5));
             let mut server = || random.random_range(1..=6);
             let (old, new) = (server(), server());
             let before = table.clone();
             match random.random_range(0..6) {
-                0 => drop(table.apply(create(&format!("{}", group.0 % 3), &[]), &voters(all.clone()))),
-                1 if step % 5 == 0 => drop(table.apply(GroupChange::Remove(group), &voters(all.clone()))),
+                0 => drop(table.run(create(&format!("{}", group.0 % 3), &[]), &voters(all.clone()))),
+                1 if step % 5 == 0 => drop(table.run(GroupChange::Remove(group), &voters(all.clone()))),
                 2 if old != new => {
-                    _ = table.apply(GroupChange::Replace { group, old, new }, &voters(all.clone()));
+                    _ = table.run(GroupChange::Replace { group, old, new }, &voters(all.clone()));
                 }
                 3 => {
                     if !all.remove(&old) || all.is_empty() {

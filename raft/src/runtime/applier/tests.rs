@@ -4,10 +4,7 @@ use std::{
     future::Future,
     io::Read,
     pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     task::{Context, Wake},
     time::Duration,
 };
@@ -20,9 +17,9 @@ use crate::{
     consensus::Entry,
     runtime::{
         Ticket,
-        tests::{many, one, queue_of},
+        tests::{Extended, many, one, queue_of},
     },
-    state_machine::{ApplyError, RestoreError, UnknownCommand},
+    state_machine::{RestoreError, StateMachine, UnknownCommand},
 };
 
 const SLOW: Duration = Duration::from_millis(2);
@@ -31,7 +28,6 @@ const SLOW: Duration = Duration::from_millis(2);
 #[derive(Default)]
 struct Counter {
     count: usize,
-    batches: Arc<AtomicUsize>,
 }
 
 impl StateMachine for Counter {
@@ -48,15 +44,11 @@ impl StateMachine for Counter {
         self.count
     }
 
-    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<usize, ApplyError> {
+    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<usize, UnknownCommand> {
         if &**command == b"newer" {
-            return Err(UnknownCommand::new("it is of a newer version").into());
+            return Err(UnknownCommand::new("it is of a newer version"));
         }
-        Ok(self.apply(index, command))
-    }
-
-    fn end_batch(&mut self) {
-        self.batches.fetch_add(1, Ordering::Relaxed);
+        Ok(StateMachine::apply(self, index, command))
     }
 
     fn query(&self, (): ()) -> usize {
@@ -150,7 +142,7 @@ fn queries_that_were_made_together_are_answered_together() {
 
 #[test]
 fn jobs_that_nothing_stands_between_are_one_batch_that_ends_before_its_responses() {
-    let counter = Counter::default();
+    let counter = Extended::<Counter>::default();
     let batches = Arc::clone(&counter.batches);
     let (told, ended) = unbounded();
     let tell = |_| {

@@ -19,9 +19,8 @@ use crate::consensus::Term;
 pub struct FencingToken {
     /// The epoch, which is compared first. If a cluster is set up again, its terms begin at 1 again, so it needs a
     /// greater epoch. A [`Server`](crate::Server) takes the epoch from the clock when a cluster is created, and keeps
-    /// it in the replicated state ([`Group::begin_epoch`](crate::Group::begin_epoch)). For other nodes, it is the
-    /// greater one of [`Options::epoch`](crate::Options::epoch) and
-    /// [`StateMachine::epoch`](crate::StateMachine::epoch).
+    /// it in the replicated state ([`Group::begin_epoch`](crate::Group::begin_epoch)). For other nodes, it is
+    /// [`Options::epoch`](crate::Options::epoch).
     pub epoch: u64,
     /// The term of the leader.
     pub term: Term,

@@ -12,12 +12,11 @@ use crate::{
     env::channel::unbounded,
     health::Conditions,
     runtime::{
-        Completion, Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+        Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
         applier::ApplyJob,
         applier_pool::ApplyTask,
         clock::{SystemClock, Ticker},
         commit_notices::CommitNotices,
-        driver::snapshots::rebuild::RebuildRequest,
         event::LoopSender,
         quiesce::node::Quiescence,
         running_node::{SnapshotThreads, Writing},
@@ -99,7 +98,7 @@ impl Bench {
     pub(crate) fn open(config: Config, options: &Options, storage: MemStorage, now: Duration) -> Self {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
         let (driver, applier) =
-            Driver::open(config, options.clone(), (Journal::default(), None), &storage, conditions).unwrap();
+            Driver::open(config, options.clone(), Journal::default(), &storage, conditions).unwrap();
         let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);
         let to_loop = LoopSender { node: KEY, events };
         let shared =
@@ -286,21 +285,6 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
     let mut query = bench.handle.query_at((), Consistency::Local);
     bench.iterate();
     assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
-}
-
-#[test]
-fn a_node_applies_nothing_while_it_is_rebuilt() {
-    let mut bench = Bench::new(1);
-    bench.handle.campaign();
-    bench.run();
-    let ((completion, mut pause), driver) = (Completion::ticket(), &mut bench.node_mut().driver);
-    driver.snapshots.on_rebuild_request(RebuildRequest::Pause(completion), &driver.dispatch);
-    let (pause, mut command) = (pause.try_take().unwrap().applied().unwrap(), bench.handle.propose("x"));
-    bench.run();
-    assert_eq!(command.try_take(), None);
-    drop(pause);
-    bench.run_at(TICK);
-    assert_eq!(command.try_take(), Some(Outcome::Applied(1)));
 }
 
 #[test]

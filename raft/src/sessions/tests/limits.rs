@@ -1,70 +1,36 @@
 //! Tests which sessions end and which responses are discarded when the table is full.
 
-use std::io::Read;
-
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use super::{
     super::{
-        SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions, table::Limits,
+        Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, table::Limits,
     },
-    bytes_of,
+    EXPIRED,
 };
-use crate::{
-    consensus::{LogIndex, SnapshotWriter, Term},
-    state_machine::{RestoreError, SessionUsage, StateMachine, Timestamp},
-};
+use crate::consensus::LogIndex;
 
 /// This has room for the records of 512 commands.
 const LIMITS: Limits = Limits { sessions: 64, response_bytes: 128 << 10 };
-const EXPIRED: SessionResponse<Bytes> = SessionResponse::Refused(SessionRefusal::Expired);
-const DISCARDED: SessionResponse<Bytes> = SessionResponse::Refused(SessionRefusal::ResponseDiscarded);
-
-/// Responds with as many bytes as the command names, and `padding` more.
-#[derive(Default)]
-struct Filler {
-    padding: usize,
-    applied: Vec<LogIndex>,
-}
-
-impl StateMachine for Filler {
-    type Response = Bytes;
-    type Query = ();
-    type Answer = ();
-
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Bytes {
-        self.applied.push(index);
-        vec![0; self.padding + str::from_utf8(command).unwrap().parse::<usize>().unwrap()].into()
-    }
-
-    fn query(&self, (): ()) {}
-
-    fn snapshot(&self) -> SnapshotWriter {
-        Box::new(|_| Ok(()))
-    }
-
-    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        Ok(())
-    }
-}
+const DISCARDED: SessionResponse = SessionResponse::Refused(SessionRefusal::ResponseDiscarded);
 
 /// Each entry advances its time by a millisecond.
-struct Replica(Sessions<Filler>, LogIndex);
+struct Replica(super::Replica);
 
 impl Replica {
+    /// The replica responds with as many bytes as the command names, and `padding` more.
     fn new(padding: usize) -> Self {
-        let mut replica = Self(Sessions::new(Filler { padding, applied: Vec::new() }), LogIndex::ZERO);
-        replica.0.table.limits = LIMITS;
-        replica
+        let size = move |command: &[u8]| padding + str::from_utf8(command).unwrap().parse::<usize>().unwrap();
+        let mut replica = super::Replica::new(move |_, command| Reply::User(vec![0; size(command)].into()));
+        replica.table.limits = LIMITS;
+        Self(replica)
     }
 
-    fn apply(&mut self, command: &SessionCommand) -> SessionResponse<Bytes> {
-        self.1 = self.1.next();
-        let timestamp = Timestamp { term: Term(1), elapsed_ms: self.1.0 };
-        let response = self.0.apply(self.1, &Sessions::<Filler>::stamp(command.encode(), timestamp));
-        let usage = self.usage();
+    fn apply(&mut self, command: &SessionCommand) -> SessionResponse {
+        let response = self.0.at(1, self.0.index.next().0).apply(command);
+        let usage = self.0.table.usage();
         assert!(
             usage.sessions <= LIMITS.sessions as u64 && usage.response_bytes <= LIMITS.response_bytes,
             "{usage:?}"
@@ -81,18 +47,8 @@ impl Replica {
         id
     }
 
-    fn restart(&mut self) {
-        let snapshot = bytes_of(&self.0.snapshot());
-        self.0.restore(&mut &snapshot[..]).unwrap();
-        self.0.table.limits = LIMITS;
-    }
-
-    fn usage(&self) -> SessionUsage {
-        self.0.session_usage().unwrap()
-    }
-
-    fn applied(&self) -> &[LogIndex] {
-        &self.0.state_machine().applied
+    fn applied(&self) -> &[(LogIndex, Bytes)] {
+        &self.0.applied
     }
 }
 
@@ -111,8 +67,8 @@ fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
     let modest = call(modest, 0, 5_000);
     let greedy: Vec<_> = (1..20).map(|number| call(greedy, number, 100_000)).collect();
     assert!(replica.is_answered(&modest) && greedy.iter().all(|command| replica.is_answered(command)));
-    assert!(replica.usage().evictions > 0);
-    replica.restart();
+    assert!(replica.0.table.usage().evictions > 0);
+    replica.0.restart();
     assert!(replica.is_answered(&modest));
     assert!(greedy[..4].iter().all(|command| replica.apply(command) == DISCARDED));
     assert_eq!(replica.applied().len(), 20);
@@ -123,7 +79,7 @@ fn the_least_recently_used_session_ends_first_and_its_command_is_not_applied_aga
     let mut replica = Replica::new(0);
     let calls: Vec<_> = (0..LIMITS.sessions).map(|_| call(replica.open(), 0, 0)).collect();
     assert!(calls.iter().rev().all(|command| replica.is_answered(command)));
-    replica.restart();
+    replica.0.restart();
     replica.open();
     let (last, others) = calls.split_last().unwrap();
     assert_eq!(replica.apply(last), EXPIRED);
@@ -175,13 +131,13 @@ fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
             sessions.push(session);
         }
         if step % 500 == 0 {
-            replicas[1].restart();
+            replicas[1].0.restart();
         }
     }
     let [steady, restarting, updated] = &mut replicas;
     assert!(steady.applied() == restarting.applied() && steady.applied() == updated.applied());
-    assert!(updated.usage().evictions > steady.usage().evictions);
-    steady.1 = LogIndex(10_000_000);
+    assert!(updated.0.table.usage().evictions > steady.0.table.usage().evictions);
+    steady.0.index = LogIndex(10_000_000);
     assert_eq!(steady.apply(&SessionCommand::PassTime), SessionResponse::Done);
-    assert_eq!(steady.usage().response_bytes, 0);
+    assert_eq!(steady.0.table.usage().response_bytes, 0);
 }

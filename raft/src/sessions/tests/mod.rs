@@ -1,13 +1,13 @@
 //! Tests of sessions: single cases, and a comparison with a model.
 
+mod formats;
 mod limits;
 mod model;
 mod random;
 
 use std::{
-    collections::BTreeMap,
+    convert::Infallible,
     future::Future,
-    io::{self, Read},
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake},
@@ -18,53 +18,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, Sessions, StoredResponse,
-    table::Limits,
+    Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, SessionTable,
+    SnapshotHeader, StoredSessions, SystemState,
 };
 use crate::{
-    consensus::{LogIndex, SnapshotWriter, Term},
-    state_machine::{RestoreError, StateMachine, Timestamp},
+    consensus::{LogIndex, Term},
+    state_machine::Timestamp,
 };
-
-/// A state machine that counts how often each command was applied. Its response is the number of all commands so far,
-/// so that no two responses are equal.
-#[derive(Default, PartialEq, Debug)]
-pub(crate) struct Tally {
-    times: BTreeMap<Bytes, u64>,
-}
-
-impl StateMachine for Tally {
-    type Response = u64;
-    type Query = Bytes;
-    type Answer = u64;
-
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> u64 {
-        *self.times.entry(command.clone()).or_default() += 1;
-        self.times.values().sum()
-    }
-
-    fn query(&self, command: Bytes) -> u64 {
-        self.times.get(&command).copied().unwrap_or_default()
-    }
-
-    fn snapshot(&self) -> SnapshotWriter {
-        let times = self.times.clone();
-        Box::new(move |output| {
-            times.iter().try_for_each(|(command, times)| {
-                writeln!(output, "{} {times}", std::str::from_utf8(command).unwrap())
-            })
-        })
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let text = io::read_to_string(snapshot)?;
-        let lines = text.lines().map(|line| line.split_once(' ').unwrap());
-        self.times = lines
-            .map(|(command, times)| (Bytes::copy_from_slice(command.as_bytes()), times.parse().unwrap()))
-            .collect();
-        Ok(())
-    }
-}
 
 /// A minimal executor.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
@@ -86,33 +46,51 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Returns the bytes of a snapshot.
-fn bytes_of(snapshot: &SnapshotWriter) -> Vec<u8> {
+/// Returns the beginning of a snapshot with these sessions.
+fn bytes_of(sessions: StoredSessions) -> Vec<u8> {
     let mut bytes = Vec::new();
-    snapshot(&mut bytes).unwrap();
+    SnapshotHeader { system: SystemState::new(300, 2), sessions }.write(&mut bytes).unwrap();
     bytes
 }
 
-/// A state machine, the index of the last entry that it has applied, and the leader's time.
-#[derive(Default)]
-pub(crate) struct ReplicaOf<S: StateMachine<Response: StoredResponse>> {
-    sessions: Sessions<S>,
+/// A table of sessions, the index of the last entry that it has applied, and the leader's time.
+pub(crate) struct Replica {
+    pub(crate) table: SessionTable,
     index: LogIndex,
     time: Timestamp,
+    /// The commands that the table has passed on to the state.
+    applied: Vec<(LogIndex, Bytes)>,
+    reply: Box<ReplyFn>,
 }
 
-pub(crate) type Replica = ReplicaOf<Tally>;
+/// Makes a reply from the number of all commands so far, and the last one.
+type ReplyFn = dyn Fn(u64, &[u8]) -> Reply + Send;
 
-impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
-    fn with_limits(state_machine: S, limits: Limits) -> Self {
-        let mut sessions = Sessions::new(state_machine);
-        sessions.table.limits = limits;
-        Self { sessions, ..Self::default() }
+/// Replies with the number of all commands so far, so that no two replies are equal.
+impl Default for Replica {
+    fn default() -> Self {
+        Self::new(|count, _| Reply::User(count.to_string().into()))
+    }
+}
+
+fn applied(count: u64) -> SessionResponse {
+    SessionResponse::Applied(Reply::User(count.to_string().into()))
+}
+
+impl Replica {
+    fn new(reply: impl Fn(u64, &[u8]) -> Reply + Send + 'static) -> Self {
+        let (table, reply) = (SessionTable::new(), Box::new(reply));
+        Self { table, index: LogIndex::ZERO, time: Timestamp::default(), applied: Vec::new(), reply }
     }
 
-    pub(crate) fn apply(&mut self, command: &SessionCommand) -> SessionResponse<S::Response> {
+    pub(crate) fn apply(&mut self, command: &SessionCommand) -> SessionResponse {
         self.index = self.index.next();
-        self.sessions.apply(self.index, &Sessions::<S>::stamp(command.encode(), self.time))
+        self.table.advance_time(self.time);
+        let Ok(response) = self.table.apply(self.index, command, |command| {
+            self.applied.push((self.index, command.clone()));
+            Ok::<_, Infallible>((self.reply)(self.applied.len() as u64, command))
+        });
+        response
     }
 
     /// Sets the timestamp of the next commands.
@@ -121,12 +99,10 @@ impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
         self
     }
 
-    /// Replaces the state machine with a new one that is restored from a snapshot, as after a restart.
+    /// Restores the table from a snapshot, as after a restart.
     fn restart(&mut self) {
-        let (snapshot, limits) = (bytes_of(&self.sessions.snapshot()), self.sessions.table.limits);
-        self.sessions = Sessions::default();
-        self.sessions.restore(&mut &snapshot[..]).unwrap();
-        self.sessions.table.limits = limits;
+        let snapshot = bytes_of(self.table.contents());
+        self.table.restore(SnapshotHeader::read(&mut &snapshot[..]).unwrap().sessions);
     }
 
     fn open(&mut self, options: SessionOptions) -> SessionId {
@@ -134,15 +110,9 @@ impl<S: StateMachine<Response: StoredResponse> + Default> ReplicaOf<S> {
         let SessionResponse::Opened(id) = response else { panic!("not opened") };
         id
     }
-}
-
-impl Replica {
-    pub(crate) fn open_sessions(&self) -> u64 {
-        self.sessions.session_usage().unwrap().sessions
-    }
 
     pub(crate) fn times(&self, command: &'static str) -> u64 {
-        self.sessions.query(command.into())
+        self.applied.iter().filter(|(_, applied)| applied == command).count() as u64
     }
 }
 
@@ -156,18 +126,18 @@ fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'s
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
 }
 
-const EXPIRED: SessionResponse<u64> = SessionResponse::Refused(SessionRefusal::Expired);
+const EXPIRED: SessionResponse = SessionResponse::Refused(SessionRefusal::Expired);
 
 #[test]
 fn a_command_that_comes_again_gets_the_first_response_and_changes_nothing() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let (one, two) = (apply(session, 1, 1, "one"), apply(session, 2, 1, "two"));
-    assert_eq!(replica.apply(&one), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&two), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&one), SessionResponse::Applied(1));
+    assert_eq!(replica.apply(&one), applied(1));
+    assert_eq!(replica.apply(&two), applied(2));
+    assert_eq!(replica.apply(&one), applied(1));
     replica.restart();
-    assert_eq!(replica.apply(&two), SessionResponse::Applied(2));
+    assert_eq!(replica.apply(&two), applied(2));
     assert_eq!((replica.times("one"), replica.times("two")), (1, 1));
 }
 
@@ -175,9 +145,9 @@ fn a_command_that_comes_again_gets_the_first_response_and_changes_nothing() {
 fn commands_under_way_together_may_come_in_any_order() {
     let mut replica = Replica::default();
     let session = replica.open(options());
-    assert_eq!(replica.apply(&apply(session, 3, 1, "three")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(2));
-    assert_eq!(replica.apply(&apply(session, 3, 1, "three")), SessionResponse::Applied(1));
+    assert_eq!(replica.apply(&apply(session, 3, 1, "three")), applied(1));
+    assert_eq!(replica.apply(&apply(session, 1, 1, "one")), applied(2));
+    assert_eq!(replica.apply(&apply(session, 3, 1, "three")), applied(1));
 }
 
 #[test]
@@ -185,8 +155,8 @@ fn a_late_copy_of_an_acknowledged_command_is_refused_and_not_applied_again() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let one = apply(session, 1, 1, "one");
-    assert_eq!(replica.apply(&one), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
+    assert_eq!(replica.apply(&one), applied(1));
+    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), applied(2));
     replica.restart();
     assert_eq!(replica.apply(&one), SessionResponse::Refused(SessionRefusal::Acknowledged));
     // This also holds for a command that the client had given up before it arrived for the first time.
@@ -199,12 +169,12 @@ fn a_late_copy_of_an_acknowledged_command_is_refused_and_not_applied_again() {
 fn a_session_ends_when_the_logs_time_has_passed_it_by_and_not_before() {
     let mut replica = Replica::default();
     let (quiet, busy) = (replica.at(1, 5_000).open(options()), replica.open(options()));
-    assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), SessionResponse::Applied(1));
-    assert_eq!(replica.at(1, 6_000).apply(&apply(busy, 1, 1, "busy")), SessionResponse::Applied(2));
+    assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), applied(1));
+    assert_eq!(replica.at(1, 6_000).apply(&apply(busy, 1, 1, "busy")), applied(2));
     let alive = SessionCommand::KeepAlive(quiet);
     assert_eq!(replica.apply(&alive), SessionResponse::KeptAlive, "1,000 ms are not more than 1,000 ms");
     replica.restart();
-    assert_eq!(replica.at(1, 7_000).apply(&apply(busy, 2, 2, "busy")), SessionResponse::Applied(3));
+    assert_eq!(replica.at(1, 7_000).apply(&apply(busy, 2, 2, "busy")), applied(3));
     assert_eq!(replica.at(1, 7_001).apply(&SessionCommand::PassTime), SessionResponse::Done);
     assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), EXPIRED);
     assert_eq!(replica.times("quiet"), 1);
@@ -228,13 +198,12 @@ fn a_client_that_acknowledges_nothing_is_refused_beyond_its_window_and_goes_on_l
     let mut replica = Replica::default();
     let session = replica.open(options());
     for sequence in 1..=4 {
-        let applied = replica.apply(&apply(session, sequence, 1, "x"));
-        assert_eq!(applied, SessionResponse::Applied(sequence));
+        assert_eq!(replica.apply(&apply(session, sequence, 1, "x")), applied(sequence));
     }
     let full = SessionResponse::Refused(SessionRefusal::WindowFull);
     assert_eq!(replica.apply(&apply(session, 5, 1, "x")), full);
-    assert_eq!(replica.apply(&apply(session, 4, 1, "x")), SessionResponse::Applied(4), "it was there before");
-    assert_eq!(replica.apply(&apply(session, 5, 2, "x")), SessionResponse::Applied(5));
+    assert_eq!(replica.apply(&apply(session, 4, 1, "x")), applied(4), "it was there before");
+    assert_eq!(replica.apply(&apply(session, 5, 2, "x")), applied(5));
 }
 
 #[test]
@@ -252,29 +221,8 @@ fn a_session_that_was_closed_takes_nothing_more() {
 fn a_command_without_a_session_is_applied_each_time() {
     let mut replica = Replica::default();
     let plain = SessionCommand::Plain("plain".into());
-    assert_eq!(replica.apply(&plain), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&plain), SessionResponse::Applied(2));
-}
-
-#[test]
-fn damaged_commands_are_answered_so_and_given_to_nobody() {
-    let mut sessions = Sessions::<Tally>::default();
-    for damaged in ["", "\x31", "\x32\x01"] {
-        let response = sessions.apply(LogIndex(1), &damaged.into());
-        assert_eq!(response, SessionResponse::Refused(SessionRefusal::NotUnderstood), "{damaged:?}");
-    }
-    assert_eq!(sessions.query(Bytes::new()), 0);
-}
-
-/// A newer version may know the command. If this node ignored it and continued, its state would differ from the state
-/// of the others.
-#[test]
-fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
-    let mut sessions = Sessions::<Tally>::default();
-    for newer in ["\x2f", "\x36", "hello"] {
-        assert!(Sessions::<Tally>::check(&newer.into()).is_err(), "{newer:?}");
-        assert!(sessions.try_apply(LogIndex(1), &newer.into()).is_err(), "{newer:?}");
-    }
+    assert_eq!(replica.apply(&plain), applied(1));
+    assert_eq!(replica.apply(&plain), applied(2));
 }
 
 #[test]
@@ -282,13 +230,14 @@ fn a_snapshot_shows_the_moment_it_was_begun_though_sessions_go_on() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let one = apply(session, 1, 1, "one");
-    assert_eq!(replica.apply(&one), SessionResponse::Applied(1));
-    let snapshot = replica.sessions.snapshot();
-    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
-    let mut restored = Replica { index: replica.index, ..Replica::default() };
-    restored.sessions.restore(&mut &bytes_of(&snapshot)[..]).unwrap();
-    assert_eq!(restored.apply(&one), SessionResponse::Applied(1), "it was not acknowledged then");
-    assert_eq!(restored.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
+    assert_eq!(replica.apply(&one), applied(1));
+    let snapshot = replica.table.contents();
+    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), applied(2));
+    let mut restored =
+        Replica { index: replica.index, applied: replica.applied[..1].to_vec(), ..Replica::default() };
+    restored.table.restore(snapshot);
+    assert_eq!(restored.apply(&one), applied(1), "it was not acknowledged then");
+    assert_eq!(restored.apply(&apply(session, 2, 2, "two")), applied(2));
 }
 
 #[test]
@@ -296,16 +245,6 @@ fn options_of_nothing_are_taken_for_one() {
     let mut replica = Replica::default();
     let least = SessionOptions { timeout: Duration::MAX, window: 0 };
     let session = replica.at(1, u64::MAX).open(least);
-    assert_eq!(replica.apply(&apply(session, 1, 1, "one")), SessionResponse::Applied(1));
-    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), SessionResponse::Applied(2));
-}
-
-impl StoredResponse for String {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.as_bytes());
-    }
-
-    fn decode(bytes: Bytes) -> Result<Self, RestoreError> {
-        Self::from_utf8(bytes.to_vec()).map_err(RestoreError::new)
-    }
+    assert_eq!(replica.apply(&apply(session, 1, 1, "one")), applied(1));
+    assert_eq!(replica.apply(&apply(session, 2, 2, "two")), applied(2));
 }

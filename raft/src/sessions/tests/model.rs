@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::super::{
-    SessionCommand, SessionId, SessionRefusal, SessionResponse,
+    Reply, SessionCommand, SessionId, SessionRefusal, SessionResponse,
     command::milliseconds,
     table::{Limits, RECORD_BYTES, SMALL_RESPONSE_BYTES},
 };
@@ -13,8 +13,8 @@ use crate::consensus::LogIndex;
 pub(super) const LIMITS: Limits = Limits { sessions: 3, response_bytes: 5 * RECORD_BYTES };
 
 /// Returns the response to the command that is applied as number `count`. Some responses are small, and most are large.
-pub(super) fn response_to(count: u64) -> String {
-    format!("{count:width$}", width = usize::try_from(count * 37 % 300).unwrap())
+pub(super) fn response_to(count: u64) -> Reply {
+    Reply::User(format!("{count:width$}", width = usize::try_from(count * 37 % 300).unwrap()).into())
 }
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct Model {
     applied: u64,
     open: BTreeMap<SessionId, Open>,
     /// The first response to each command, or `None` if it was discarded.
-    first: BTreeMap<(SessionId, u64), Option<String>>,
+    first: BTreeMap<(SessionId, u64), Option<Reply>>,
     /// The sessions that were evicted, each with the limit that was exceeded.
     evicted: BTreeMap<SessionId, Eviction>,
     /// The evictions after which a command came again that had been applied.
@@ -48,7 +48,7 @@ struct Open {
 
 impl Model {
     /// Returns what a replica must answer to its next entry, which the leader has added at `now_ms`.
-    pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse<String> {
+    pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse {
         self.index += 1;
         self.now_ms = now_ms;
         self.open.retain(|_, open| now_ms - open.heard_ms <= open.timeout_ms);
@@ -113,7 +113,7 @@ impl Model {
     /// Returns the commands that replicas must remember, with the sizes of their responses.
     fn unacknowledged(&self) -> impl Iterator<Item = ((SessionId, u64), usize)> {
         let sizes =
-            self.first.iter().map(|(command, response)| (*command, response.as_ref().map_or(0, String::len)));
+            self.first.iter().map(|(command, response)| (*command, response.as_ref().map_or(0, Reply::size)));
         sizes.filter(|((session, sequence), _)| {
             self.open.get(session).is_some_and(|open| *sequence >= open.acknowledged)
         })
@@ -124,7 +124,7 @@ impl Model {
         session: SessionId,
         sequence: u64,
         first_outstanding: u64,
-    ) -> Result<String, SessionRefusal> {
+    ) -> Result<Reply, SessionRefusal> {
         if self.first.contains_key(&(session, sequence)) {
             self.tested.extend(self.evicted.get(&session));
         }
@@ -152,7 +152,7 @@ impl Model {
         Some(open)
     }
 
-    fn count(&mut self) -> String {
+    fn count(&mut self) -> Reply {
         self.applied += 1;
         response_to(self.applied)
     }

@@ -3,7 +3,6 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    io::Read,
     time::Duration,
 };
 
@@ -15,38 +14,10 @@ use proptest::{
 };
 
 use super::{
-    super::{SessionCommand, SessionId, SessionOptions, SessionResponse},
-    ReplicaOf, Tally, bytes_of,
+    super::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse},
+    Replica, bytes_of,
     model::{Eviction, LIMITS, Model, response_to},
 };
-use crate::{
-    consensus::{LogIndex, SnapshotWriter},
-    state_machine::{RestoreError, StateMachine},
-};
-
-/// A [`Tally`] whose responses have different sizes.
-#[derive(Default, PartialEq, Debug)]
-struct Padded(Tally);
-
-impl StateMachine for Padded {
-    type Response = String;
-    type Query = ();
-    type Answer = ();
-
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> String {
-        response_to(self.0.apply(index, command))
-    }
-
-    fn query(&self, (): ()) {}
-
-    fn snapshot(&self) -> SnapshotWriter {
-        self.0.snapshot()
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        self.0.restore(snapshot)
-    }
-}
 
 /// A random event. Its numbers choose among the clients, commands and so on that exist at that moment.
 #[derive(Clone, Debug)]
@@ -109,13 +80,13 @@ struct Client {
 
 #[derive(Default)]
 struct World {
-    steady: ReplicaOf<Padded>,
-    restarting: ReplicaOf<Padded>,
+    steady: Replica,
+    restarting: Replica,
     model: Model,
     clients: Vec<Client>,
     sent: Vec<SessionCommand>,
     /// The response of each command when it was applied.
-    answers: BTreeMap<Bytes, String>,
+    answers: BTreeMap<Bytes, Reply>,
     now_ms: u64,
     /// The time of the last entry.
     logged_ms: u64,
@@ -165,7 +136,7 @@ impl World {
     }
 
     /// Applies the next entry of the log. Both replicas and the model must give the same response.
-    fn commit(&mut self, command: &SessionCommand) -> Result<SessionResponse<String>, TestCaseError> {
+    fn commit(&mut self, command: &SessionCommand) -> Result<SessionResponse, TestCaseError> {
         let (term, elapsed_ms) = (self.term.0, self.now_ms - self.term.1);
         self.logged_ms = self.now_ms;
         let response = self.steady.at(term, elapsed_ms).apply(command);
@@ -178,7 +149,7 @@ impl World {
     fn check_answer(
         &mut self,
         sent: &SessionCommand,
-        response: &SessionResponse<String>,
+        response: &SessionResponse,
     ) -> Result<(), TestCaseError> {
         if let (SessionCommand::Apply { command, .. }, SessionResponse::Applied(answer)) = (sent, response) {
             let first = self.answers.entry(command.clone()).or_insert_with(|| answer.clone());
@@ -189,7 +160,8 @@ impl World {
 
     /// Checks that no command of a session took effect twice, and that all commands with a response took effect.
     fn check_effects(&self) -> Result<(), TestCaseError> {
-        let times = &self.steady.sessions.state_machine().0.times;
+        let mut times = BTreeMap::<_, u64>::new();
+        self.steady.applied.iter().for_each(|(_, command)| *times.entry(command.clone()).or_default() += 1);
         for (command, times) in times.iter().filter(|(command, _)| *command != "plain") {
             prop_assert_eq!(*times, 1, "{:?}", command);
             prop_assert!(
@@ -201,9 +173,8 @@ impl World {
         for command in self.answers.keys() {
             prop_assert!(times.contains_key(command), "{:?} was answered, and took no effect", command);
         }
-        prop_assert_eq!(self.restarting.sessions.state_machine(), self.steady.sessions.state_machine());
-        let [restarting, steady] =
-            [&self.restarting, &self.steady].map(|one| bytes_of(&one.sessions.snapshot()));
+        prop_assert_eq!(&self.restarting.applied, &self.steady.applied);
+        let [restarting, steady] = [&self.restarting, &self.steady].map(|one| bytes_of(one.table.contents()));
         prop_assert_eq!(restarting, steady);
         Ok(())
     }
@@ -224,7 +195,7 @@ impl Client {
         }
     }
 
-    fn hear(&mut self, answers: &BTreeMap<Bytes, String>) {
+    fn hear(&mut self, answers: &BTreeMap<Bytes, Reply>) {
         let heard = self.outstanding.iter().find(|sequence| answers.contains_key(&self.name(**sequence)));
         if let Some(heard) = heard.copied() {
             self.outstanding.remove(&heard);
@@ -245,8 +216,9 @@ fn choose<T>(among: &mut [T], number: usize) -> Option<&mut T> {
 fn each_command_takes_effect_once_at_most_and_copies_are_answered_as_the_first() {
     let tested = RefCell::new(Vec::new());
     let run = |steps: Vec<Step>| {
-        let [steady, restarting] = [(); 2].map(|()| ReplicaOf::with_limits(Padded::default(), LIMITS));
+        let [steady, restarting] = [(); 2].map(|()| Replica::new(|count, _| response_to(count)));
         let mut world = World { steady, restarting, ..World::default() };
+        (world.steady.table.limits, world.restarting.table.limits) = (LIMITS, LIMITS);
         steps.iter().try_for_each(|step| world.run(step))?;
         tested.borrow_mut().append(&mut world.model.tested);
         world.check_effects()

@@ -19,6 +19,9 @@ pub(super) enum Level {
 pub(super) struct Depth([u16; 2]);
 
 impl Depth {
+    /// For a value whose depth was checked before. No stack has room for so many levels.
+    pub(super) const UNLIMITED: Self = Self([u16::MAX; 2]);
+
     /// The limit for containers is that of `serde_json`. Each of them may be in an `Option` and in a newtype.
     pub(super) const fn new() -> Self {
         Self([128, 256])

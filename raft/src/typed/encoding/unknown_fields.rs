@@ -23,8 +23,8 @@ use cbor4ii::core::{dec, major};
 use super::{
     FORMAT, decode,
     deserializer::Deserializer,
+    digest::fingerprint,
     error::{EncodingError, Error, reason},
-    fingerprint::fingerprint,
     input::Input,
     serializer::{Overflow, serialize},
 };

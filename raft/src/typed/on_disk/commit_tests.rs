@@ -9,13 +9,12 @@ use serde::Deserialize;
 
 use super::*;
 use crate::{
-    consensus::{Entry, EntryId, LogIndex, NodeId, Term},
-    group::GroupId,
+    consensus::{Entry, EntryId, LogIndex, Term},
+    replica::test_support::{Host, ReplicaMachine},
     runtime::applier::{Applier, ApplyJob},
-    sessions::{SessionCommand, SessionId, SessionOptions, SessionResponse, Sessions},
-    state_machine::{StateMachine as _, Timestamp},
-    storage::LocalFileSystem,
-    typed::{self, MachineOf as _, States, Stored},
+    sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},
+    state_machine::Timestamp,
+    typed,
 };
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -101,35 +100,29 @@ impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
     }
 }
 
-type Machine<const BATCHES: bool> = Sessions<DurableMachine<Database<BATCHES>>>;
-
-/// Opens the database as it was at `commit`. Also returns how many entries it contains.
+/// Opens the database as it was at `commit`. Also returns the last entry that it contains.
 fn recovered<const BATCHES: bool>(
-    directory: &Path,
+    host: &Host,
     commit: Committed,
     on_commit: Arc<OnCommit>,
-) -> (Machine<BATCHES>, usize) {
+) -> (ReplicaMachine, EntryId) {
     let open = OnDisk::new(move |_| {
         let (open, committed, on_commit) = (commit.tables.clone(), commit.clone(), Arc::clone(&on_commit));
-        Ok::<_, DatabaseError>(Database { open, committed, on_commit })
+        Ok::<_, DatabaseError>(Database::<BATCHES> { open, committed, on_commit })
     });
-    let place = States::new(Arc::new(LocalFileSystem), directory.to_owned()).place(GroupId(1), NodeId(1));
-    let mut machine = Sessions::new(DurableMachine::begin(open, place).unwrap());
-    let metadata = machine.recover().unwrap().pop().unwrap_or_default();
-    let applied = metadata.last_chunk().map_or(0, |index| u64::from_le_bytes(*index));
-    (machine, applied.try_into().unwrap())
+    host.start(1, open)
 }
 
 /// Starts with the database as it was at `commit`, and applies the rest of `log` in batches of three entries.
 fn run<const BATCHES: bool>(
-    directory: &Path,
+    host: &Host,
     commit: Committed,
     log: &[Entry],
     on_commit: impl Fn(&Committed, u32) + Send + Sync + 'static,
-) -> Result<Applier<Machine<BATCHES>>, String> {
-    let (machine, applied) = recovered(directory, commit, Arc::new(on_commit));
-    let mut applier = Applier::new(machine, EntryId::ZERO);
-    for batch in log[applied..].chunks(3) {
+) -> Result<Applier<ReplicaMachine>, String> {
+    let (machine, applied) = recovered::<BATCHES>(host, commit, Arc::new(on_commit));
+    let mut applier = Applier::new(machine, applied);
+    for batch in log[usize::try_from(applied.index.0).unwrap()..].chunks(3) {
         let job = ApplyJob::Apply { entries: vec![batch.to_vec().try_into().unwrap()], waiters: Vec::new() };
         applier.run_all([job]).map_err(|reason| reason.to_string())?;
     }
@@ -137,18 +130,11 @@ fn run<const BATCHES: bool>(
     Ok(applier)
 }
 
-/// Returns the sessions, their replies and the tables, encoded.
-fn everything<const BATCHES: bool>(applier: &Applier<Machine<BATCHES>>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    applier.state_machine().snapshot()(&mut bytes).unwrap();
-    bytes
-}
-
 /// Returns a log with these commands. Two milliseconds pass before every second one.
 fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
     let entry = |(index, command): (u64, SessionCommand)| {
         let timestamp = Timestamp { term: Term(1), elapsed_ms: index / 2 * 2 };
-        Entry::command(EntryId::new(1, index), Machine::<false>::stamp(command.encode(), timestamp))
+        Entry::command(EntryId::new(1, index), stamp(command.encode(), timestamp))
     };
     (1..).zip(commands).map(entry).collect()
 }
@@ -185,17 +171,21 @@ fn random_log(may_fail: bool) -> Vec<Entry> {
 }
 
 fn continues_from_each_commit<const BATCHES: bool>() {
-    let (directory, log) = (tempfile::tempdir().unwrap(), random_log(!BATCHES));
+    let (host, log) = (Host::new(), random_log(!BATCHES));
     let commits = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&commits);
     let on_commit = move |commit: &Committed, key| seen.lock().push((commit.clone(), key));
-    let whole = run::<BATCHES>(directory.path(), Committed::default(), &log, on_commit).unwrap();
-    let tables = whole.state_machine().state_machine().view().unwrap();
+    let whole = run::<BATCHES>(&host, Committed::default(), &log, on_commit).unwrap();
+    let (tables, everything) =
+        (whole.state_machine().view::<Tables>(), whole.state_machine().snapshot_bytes());
     assert_eq!(tables.clock, Duration::from_millis(160), "no rollback has undone the time");
     assert!(commits.lock().iter().filter(|(_, key)| *key == 0).count() > 1, "the journal has begun again");
     for (number, (commit, _)) in commits.lock().drain(..).enumerate() {
-        let restarted = run::<BATCHES>(directory.path(), commit, &log, |_, _| {}).unwrap();
-        assert!(everything(&restarted) == everything(&whole), "after a restart from commit {number}");
+        let restarted = run::<BATCHES>(&host, commit, &log, |_, _| {}).unwrap();
+        assert!(
+            restarted.state_machine().snapshot_bytes() == everything,
+            "after a restart from commit {number}"
+        );
     }
 }
 
@@ -211,36 +201,35 @@ fn a_restart_from_the_commit_of_any_batch_leads_to_the_same_sessions_replies_and
 
 #[test]
 fn a_command_that_comes_again_after_a_restart_gets_the_reply_of_its_rejected_commit() {
-    let directory = tempfile::tempdir().unwrap();
+    let host = Host::new();
     let order = |command| apply(1, 1, command);
     let last = Arc::new(Mutex::new(Committed::default()));
     let seen = Arc::clone(&last);
     let log = log_of([open(), order(Command::InsertOrphan)]);
     let on_commit = move |commit: &Committed, _| *seen.lock() = commit.clone();
-    run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
-    let mut machine = recovered::<false>(directory.path(), last.lock().clone(), Arc::new(|_, _| {})).0;
-    let again = machine.try_apply(LogIndex(3), &order(Command::Insert(1)).encode()).unwrap();
-    assert_eq!(again, SessionResponse::Applied(Stored(None)));
+    run::<false>(&host, Committed::default(), &log, on_commit).unwrap();
+    let mut machine = recovered::<false>(&host, last.lock().clone(), Arc::new(|_, _| {})).0;
+    let again = machine.apply_next(order(Command::Insert(1)).encode()).unwrap();
+    assert_eq!(again, Some(SessionResponse::Applied(Reply::User(typed::encode(&None::<usize>).unwrap()))));
 }
 
 #[test]
 fn a_batch_must_not_be_rejected() {
-    let (directory, log) =
-        (tempfile::tempdir().unwrap(), log_of([open(), apply(1, 1, Command::InsertOrphan)]));
-    let error = run::<true>(directory.path(), Committed::default(), &log, |_, _| {}).err().unwrap();
+    let (host, log) = (Host::new(), log_of([open(), apply(1, 1, Command::InsertOrphan)]));
+    let error = run::<true>(&host, Committed::default(), &log, |_, _| {}).err().unwrap();
     assert!(error.contains("only without `BATCH_COMMITS`"), "{error}");
 }
 
 #[test]
 fn the_metadata_of_a_commit_do_not_grow_with_the_table_of_sessions() {
     const COMMANDS: u64 = 5_000;
-    let directory = tempfile::tempdir().unwrap();
+    let host = Host::new();
     let unacknowledged = (0..COMMANDS).map(|sequence| apply(sequence, 0, Command::RollBack));
     let log = log_of([open()].into_iter().chain(unacknowledged));
     let written = Arc::new(Mutex::new(0));
     let total = Arc::clone(&written);
     let on_commit = move |commit: &Committed, key| *total.lock() += commit.metadata[&key].len() as u64;
-    run::<false>(directory.path(), Committed::default(), &log, on_commit).unwrap();
+    run::<false>(&host, Committed::default(), &log, on_commit).unwrap();
     // The complete table ends up with more than 20,000 bytes.
     let per_command = *written.lock() / COMMANDS;
     assert!(per_command < 300, "{per_command} bytes for each command");

@@ -10,12 +10,13 @@ use std::{
 
 use super::*;
 use crate::{
-    consensus::{LogIndex, NodeId},
-    group::GroupId,
-    runtime::thread_role::{THREAD_ROLE, ThreadRole},
-    state_machine::StateMachine as _,
-    storage::LocalFileSystem,
-    typed::{MachineOf as _, States},
+    consensus::EntryId,
+    replica::test_support::{Host, ReplicaMachine},
+    runtime::{
+        Machine as _,
+        thread_role::{THREAD_ROLE, ThreadRole},
+    },
+    sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
 
 /// A state that consists of the lines of a file. Restored lines are durable at once, and all others with the next
@@ -93,107 +94,106 @@ impl OnDiskStateMachine for Lines {
     }
 }
 
-/// Opens the state machine as a node does. Also returns the last metadata that it finds.
-fn open(states: &Path, node: u64) -> (DurableMachine<Lines>, Option<Vec<u8>>) {
-    let place = States::new(Arc::new(LocalFileSystem), states.to_owned()).place(GroupId(7), NodeId(node));
-    let mut machine = DurableMachine::begin(OnDisk::new(Lines::open), place).unwrap();
-    let metadata = machine.recover().unwrap().pop();
-    (machine, metadata)
+/// Opens the state machine as a node does. Also returns the index of the last entry that its metadata name.
+fn open(host: &Host, node: u64) -> (ReplicaMachine, u64) {
+    let (machine, applied) = host.start(node, OnDisk::new(Lines::open));
+    (machine, applied.index.0)
 }
 
-fn apply(machine: &mut DurableMachine<Lines>, line: &str) {
-    machine.try_apply(LogIndex(1), &crate::typed::encode(&line.to_owned()).unwrap()).unwrap();
+fn apply(machine: &mut ReplicaMachine, line: &str) {
+    let command = SessionCommand::Plain(crate::typed::encode(&line.to_owned()).unwrap());
+    assert!(machine.apply_next(command.encode()).unwrap().is_some());
 }
 
-fn save(machine: &mut DurableMachine<Lines>, metadata: &[u8]) {
-    assert_eq!(machine.commit(metadata).unwrap(), Commit::Done);
+fn save(machine: &mut ReplicaMachine, line: &str) {
+    apply(machine, line);
     machine.sync().unwrap();
 }
 
+fn lines(machine: &ReplicaMachine) -> Vec<String> {
+    machine.view()
+}
+
+/// Restores a snapshot of the entries up to index 9, in which `state` follows the library's data.
+fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), crate::RestoreError> {
+    let mut header = Vec::new();
+    SnapshotHeader { system: SystemState::new(0, 1), sessions: StoredSessions::default() }
+        .write(&mut header)?;
+    machine.restore(EntryId::new(1, 9), &mut header.chain(state))
+}
+
 #[test]
-fn a_state_comes_back_as_it_was_at_its_last_commit() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut machine, metadata) = open(directory.path(), 1);
-    assert_eq!(metadata, None);
-    apply(&mut machine, "committed");
-    save(&mut machine, b"one");
-    apply(&mut machine, "not committed");
-    assert_eq!(machine.view().unwrap(), ["committed", "not committed"]);
+fn a_state_comes_back_as_it_was_at_its_last_sync() {
+    let host = Host::new();
+    let (mut machine, applied) = open(&host, 1);
+    assert_eq!(applied, 0);
+    save(&mut machine, "synced");
+    apply(&mut machine, "not synced");
+    assert_eq!(lines(&machine), ["synced", "not synced"]);
     drop(machine);
-    let (machine, metadata) = open(directory.path(), 1);
-    assert_eq!(
-        (machine.view().unwrap(), metadata.as_deref()),
-        (vec!["committed".to_owned()], Some(&b"one"[..]))
-    );
+    let (machine, applied) = open(&host, 1);
+    assert_eq!((lines(&machine), applied), (vec!["synced".to_owned()], 1));
 }
 
 /// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is incomplete. The
 /// node still has the snapshot in its log, and restores it again.
 #[test]
 fn a_state_that_was_restored_in_part_is_begun_anew() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut machine, _) = open(directory.path(), 1);
-    apply(&mut machine, "old");
-    save(&mut machine, b"old");
-    machine.restore(&mut Cursor::new("\u{1}new")).unwrap();
-    assert_eq!(machine.view().unwrap(), ["new"]);
+    let host = Host::new();
+    let (mut machine, _) = open(&host, 1);
+    save(&mut machine, "old");
+    restore(&mut machine, b"\x01new").unwrap();
+    assert_eq!(lines(&machine), ["new"]);
     // The process ends before the next commit.
     drop(machine);
-    let (mut machine, metadata) = open(directory.path(), 1);
-    assert_eq!((machine.view().unwrap(), metadata), (vec![], None));
-    machine.restore(&mut Cursor::new("\u{1}new")).unwrap();
-    save(&mut machine, b"new");
+    let (mut machine, applied) = open(&host, 1);
+    assert_eq!((lines(&machine), applied), (vec![], 0));
+    restore(&mut machine, b"\x01new").unwrap();
+    machine.sync().unwrap();
     drop(machine);
-    let (machine, metadata) = open(directory.path(), 1);
-    assert_eq!((machine.view().unwrap(), metadata.as_deref()), (vec!["new".to_owned()], Some(&b"new"[..])));
+    let (machine, applied) = open(&host, 1);
+    assert_eq!((lines(&machine), applied), (vec!["new".to_owned()], 9));
 }
 
 #[test]
 fn a_replica_that_comes_back_to_a_server_finds_nothing_of_the_one_before() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut machine, _) = open(directory.path(), 1);
-    apply(&mut machine, "old");
-    save(&mut machine, b"old");
-    drop(machine);
-    let (machine, metadata) = open(directory.path(), 2);
-    assert_eq!((machine.view().unwrap(), metadata), (vec![], None));
-    let left: Vec<_> =
-        fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let host = Host::new();
+    save(&mut open(&host, 1).0, "old");
+    let (machine, applied) = open(&host, 2);
+    assert_eq!((lines(&machine), applied), (vec![], 0));
+    let left: Vec<_> = fs::read_dir(host.states()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert!(left.iter().all(|name| name.to_string_lossy().starts_with("7-2")), "{left:?}");
 }
 
 #[test]
 fn the_files_of_a_snapshot_become_the_state_and_their_metadata_are_replaced() {
-    let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (mut sender, _) = open(from.path(), 1);
-    for line in ["one", "two", "three"] {
-        apply(&mut sender, line);
-        save(&mut sender, b"of the sender");
+    let [from, to] = [(); 2].map(|()| Host::new());
+    let (mut sender, _) = open(&from, 1);
+    ["one", "two", "three"].into_iter().for_each(|line| save(&mut sender, line));
+    let mut state = &sender.snapshot_bytes()[..];
+    SnapshotHeader::read(&mut state).unwrap();
+    let (mut receiver, _) = open(&to, 2);
+    // A snapshot without any byte of a state is that of the initial state.
+    for length in 1..state.len() {
+        assert!(restore(&mut receiver, &state[..length]).is_err(), "cut after {length} bytes");
     }
-    let mut snapshot = Vec::new();
-    sender.snapshot()(&mut snapshot).unwrap();
-    let (mut receiver, _) = open(to.path(), 2);
-    for length in 0..snapshot.len() {
-        assert!(receiver.restore(&mut &snapshot[..length]).is_err(), "cut after {length} bytes");
-    }
-    receiver.restore(&mut &snapshot[..]).unwrap();
-    assert!(receiver.replaces_metadata());
-    save(&mut receiver, b"of the receiver");
+    restore(&mut receiver, state).unwrap();
+    receiver.sync().unwrap();
     drop(receiver);
-    let (mut receiver, _) = open(to.path(), 2);
-    assert_eq!(receiver.view().unwrap(), ["one", "two", "three"]);
-    assert_eq!(receiver.recover().unwrap(), [b"of the receiver"]);
+    let (receiver, applied) = open(&to, 2);
+    assert_eq!(lines(&receiver), ["one", "two", "three"]);
+    assert_eq!(applied, 9, "the metadata of the sender end at 3");
 }
 
 #[test]
 fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
-    let directory = tempfile::tempdir().unwrap();
-    let (mut machine, _) = open(directory.path(), 1);
-    let outside = directory.path().join("outside");
+    let host = Host::new();
+    let (mut machine, _) = open(&host, 1);
+    let outside = host.states().join("outside");
     for name in ["../outside", outside.to_str().unwrap(), "", ".", "..", "a/", "a/b"] {
         let [one, length] = [1, name.len() as u64].map(u64::to_le_bytes);
         let snapshot = [&[2][..], &one, &length, name.as_bytes(), &one, b"x"].concat();
-        let error = machine.restore(&mut &snapshot[..]).unwrap_err().to_string();
+        let error = restore(&mut machine, &snapshot).unwrap_err().to_string();
         assert!(error.contains("is not the name of a file") && !outside.exists(), "{name:?}: {error}");
     }
 }

@@ -35,7 +35,7 @@ fn serve(directory: &str, is_first: bool) {
     }
     let Failure { index, cause, command, .. } = failure_of(&server);
     assert_eq!((&cause[..], command.as_deref()), ("abort", Some("666")));
-    server.skip(index, &[]).wait(PATIENCE).unwrap();
+    server.skip(index).wait(PATIENCE).unwrap();
     assert_eq!(read_when_healed(&server, |state| state.0.clone()), [1, 2]);
 }
 

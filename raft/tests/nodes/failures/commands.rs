@@ -1,6 +1,8 @@
 //! Tests commands that panic, and the decision to skip them.
 
-use quorate::Client;
+use std::fs;
+
+use quorate::{Client, LeadershipChange};
 
 use super::*;
 
@@ -22,26 +24,13 @@ fn a_skipped_command_stays_skipped_with_a_corrected_program_and_on_a_new_server(
     let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
     assert!(is_refused_as_failed(&client.call(Command::Push(9)).unwrap_err()));
 
-    site.skip(None, index, &[]).unwrap();
+    site.skip(None, index).unwrap();
     assert_eq!([&first, &second, &third].map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
     assert_eq!(client.call(Command::Push(3)), Ok(3));
     drop(third);
     for server in [2, 3] {
         assert_eq!(numbers(&site.start(server, FIXED)), [1, 2, 3]);
     }
-}
-
-#[test]
-fn a_new_server_gets_a_snapshot_instead_of_a_skipped_command() {
-    let site = Site::new();
-    let builder = site.builder(0).cluster(&site.addresses[..1]);
-    let first = builder.configure(|config| config.node.compact_after_bytes = 1 << 30).start(BUGGY).unwrap();
-    let first = first.with_timeout(PATIENCE);
-    first.skip(poison(&first), &[]).wait(PATIENCE).unwrap();
-    wait_until("there is a snapshot", || first.status().counters.snapshots_made > 0);
-    let joiner = site.start(3, BUGGY);
-    assert_eq!(numbers(&joiner), [1, 2]);
-    wait_until("it has got the snapshot", || joiner.status().counters.snapshots_restored > 0);
 }
 
 #[test]
@@ -53,13 +42,13 @@ fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
     let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Command::Push(number)));
     let are_logged = calls.map(|mut call| call.wait(PATIENCE).unwrap_err().may_have_taken_effect());
     let index = failure_of(&server).index;
-    assert_refused(server.skip(index - 1, &[]).wait(PATIENCE), "has applied index");
-    assert_refused(server.skip(index + 1_000, &[]).wait(PATIENCE), "the log ends at");
-    server.skip(index, &[]).wait(PATIENCE).unwrap();
+    assert_refused(server.skip(index - 1).wait(PATIENCE), "has applied index");
+    assert_refused(server.skip(index + 1_000).wait(PATIENCE), "no replica has failed at");
+    server.skip(index).wait(PATIENCE).unwrap();
     if are_logged[2] {
         let next =
             eventually("it fails again", || Some(failure_of(&server).index).filter(|next| *next > index));
-        server.skip(next, &[]).wait(PATIENCE).unwrap();
+        server.skip(next).wait(PATIENCE).unwrap();
     }
     let expected = [Some(1), are_logged[1].then_some(2), are_logged[3].then_some(3)];
     assert_eq!(numbers(&server), Vec::from_iter(expected.into_iter().flatten()));
@@ -70,7 +59,7 @@ fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
         panic!("it was not refused")
     };
     let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
-    server.skip(index, &[]).wait(PATIENCE).unwrap();
+    server.skip(index).wait(PATIENCE).unwrap();
     assert_eq!(poisoned.wait(PATIENCE), Err(CallError::Skipped));
 }
 
@@ -85,7 +74,7 @@ fn other_groups_go_on_and_all_of_it_survives_a_restart() {
     let (in_named, in_main) = (poison(&named[0]), poison(&servers[0]));
     drop(servers);
 
-    // The metadata of the main group are still applied, so groups can be started and even created.
+    // The metadata are still applied, so groups can be started and even created.
     let servers = site.start_all([BUGGY; 3]);
     let [named, healthy, new] = ["named", "healthy", "new"].map(|name| groups(&servers, name));
     assert_eq!([&healthy[1], &new[2]].map(|group| group.call(Command::Push(7))), [Ok(1), Ok(1)]);
@@ -93,9 +82,9 @@ fn other_groups_go_on_and_all_of_it_survives_a_restart() {
     let failed = servers[1].report().failures.into_iter().map(|failure| (failure.group, failure.index));
     assert_eq!(Vec::from_iter(failed), [(String::new(), in_main), ("named".to_owned(), in_named)]);
 
-    site.skip(Some("named"), in_named, &[]).unwrap();
+    site.skip(Some("named"), in_named).unwrap();
     assert_eq!(named.each_ref().map(numbers), [[1, 2]; 3].map(Vec::from));
-    site.skip(None, in_main, &[]).unwrap();
+    site.skip(None, in_main).unwrap();
     assert_eq!(servers.each_ref().map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
     assert_eq!(new.each_ref().map(numbers), [[7]; 3].map(Vec::from));
 }
@@ -107,7 +96,7 @@ fn a_corrected_server_takes_the_leadership_and_its_command_cannot_be_skipped() {
     first.transfer("n1").wait(PATIENCE).unwrap();
     let index = poison(&first);
     wait_until("the corrected server leads", || third.report().role == "leader");
-    assert_refused(site.skip(None, index, &["n3"]), "n3 has applied index");
+    assert_refused(site.skip(None, index), "n3 has applied index");
     let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
     assert_eq!(client.call(Command::Push(3)), Ok(4));
     drop(second);
@@ -115,28 +104,49 @@ fn a_corrected_server_takes_the_leadership_and_its_command_cannot_be_skipped() {
 }
 
 #[test]
-fn a_server_that_is_down_must_be_named_and_is_rebuilt_if_its_snapshot_has_the_command() {
+fn a_server_that_is_down_must_be_removed_before_a_skip() {
     let site = Site::new();
     let [first, second, third] = site.start_all([BUGGY; 3]);
     let index = poison(&first);
     drop(third);
-    let third = site.builder(2).configure(|config| config.node.compact_after_bytes = 0);
-    let third = third.start(FIXED).unwrap().with_timeout(PATIENCE);
-    assert_eq!(numbers(&third), [1, 2, POISON]);
-    let made = third.status().counters.snapshots_made;
-    wait_until("a snapshot has the command", || {
-        third.call(Command::Push(0)).unwrap();
-        third.status().counters.snapshots_made > made + 1
-    });
-    drop(third);
+    assert_refused(site.skip(None, index), "remove it first");
+    first.remove("n3").wait(PATIENCE).unwrap();
+    site.skip(None, index).unwrap();
+    assert_eq!([&first, &second].map(|server| numbers(server)), [[1, 2]; 2].map(Vec::from));
+}
 
-    assert_refused(site.skip(None, index, &[]), "--without n3");
-    site.skip(None, index, &["n3"]).unwrap();
-    let right = numbers(&second);
-    assert!(!right.contains(&POISON), "{right:?}");
-    let third = site.start(2, FIXED);
-    assert_eq!(numbers(&third), right);
-    wait_until("the rebuild is reported", || {
-        third.report().events.iter().any(|event| event.text.contains("was rebuilt from"))
-    });
+#[test]
+fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
+    let site = Site::new();
+    let servers = site.start_all([BUGGY; 3]);
+    let index = poison(&servers[0]);
+    servers.iter().for_each(|server| drop(failure_of(server)));
+    // The other two servers promise, and this one cannot store its promise.
+    let file = |server: &str| site.data.path().join(server).join("skips");
+    fs::create_dir(file("2")).unwrap();
+    assert_refused(site.skip(None, index), "n3 cannot write to its directory");
+    assert!(file("0").is_file() && file("1").is_file());
+    drop(servers);
+    fs::remove_dir(file("2")).unwrap();
+    let servers = site.start_all([FIXED; 3]);
+    assert_eq!(servers.each_ref().map(|server| numbers(server)), [[1, 2, POISON]; 3].map(Vec::from));
+}
+
+#[test]
+fn the_changes_of_status_and_leadership_continue_after_a_skip() {
+    let site = Site::new();
+    let server = Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE);
+    let (statuses, mut leadership) = (server.status_changes(), server.leadership());
+    let watcher = thread::spawn(move || statuses.last().unwrap());
+    let mut next_token = || {
+        let started = |change| if let LeadershipChange::Started(guard) = change { Some(guard) } else { None };
+        eventually("the server leads", || leadership.try_next().and_then(started)).token()
+    };
+    let before = next_token();
+    server.skip(poison(&server)).wait(PATIENCE).unwrap();
+    assert!(next_token() > before);
+    assert_eq!(server.call(Command::Push(3)), Ok(3));
+    assert!(!watcher.is_finished());
+    server.stop().unwrap();
+    assert_eq!(watcher.join().unwrap().to_string(), "n1 stopped on request");
 }

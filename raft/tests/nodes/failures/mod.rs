@@ -92,8 +92,8 @@ impl Site {
         Admin::builder(&self.addresses[..3]).secret(secret()).timeout(PATIENCE).connect()
     }
 
-    fn skip(&self, group: Option<&str>, index: u64, without: &[&str]) -> Result<(), OperationError> {
-        self.admin().skip(group, index, without).wait(PATIENCE)
+    fn skip(&self, group: Option<&str>, index: u64) -> Result<(), OperationError> {
+        self.admin().skip(group, index).wait(PATIENCE)
     }
 }
 

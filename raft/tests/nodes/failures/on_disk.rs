@@ -96,14 +96,15 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         drop((calls, server));
         server = start();
         assert_eq!(failure_of(&server).index, failure.index);
-        assert_refused(server.skip(failure.index - 1, &[]).wait(PATIENCE), "has applied index");
-        server.skip(failure.index, &[]).wait(PATIENCE).unwrap();
+        assert_refused(server.skip(failure.index - 1).wait(PATIENCE), "has applied index");
+        server.skip(failure.index).wait(PATIENCE).unwrap();
         assert_eq!(read_when_healed(&server, Vec::clone), rows);
         wait_until("the status shows that too", || server.status().failure.is_none());
     }
     drop(server);
     let server = start();
-    assert_eq!((read_when_healed(&server, Vec::clone), server.groups().len()), (rows, failing.len()));
+    assert_eq!(read_when_healed(&server, Vec::clone), rows);
+    assert_eq!(server.groups().len(), failing.len());
 }
 
 #[test]

@@ -34,10 +34,8 @@ const REQUESTS: Variants = &[
     ("bootstrap", SERVER),
     ("join", SERVER),
     ("versions", SERVER),
-    ("vote on skip", SERVER),
-    ("join progress", SERVER),
+    ("promise skip", SERVER),
     ("forwarded", NOBODY),
-    ("copy replica", SERVER),
     ("can export", SERVER),
     ("pause", SERVER),
     ("export", SERVER),
@@ -53,7 +51,6 @@ const GROUP_REQUESTS: Variants = &[
     ("routing", CLIENT),
     ("transfer leader", SERVER),
     ("report", ADMIN),
-    ("skip", SERVER),
     ("await leader", CLIENT),
 ];
 
@@ -68,7 +65,6 @@ const OPERATIONS: Variants = &[
     ("balance leaders", ADMIN),
     ("rebuild", ADMIN),
     ("skip", ADMIN),
-    ("resume", ADMIN),
     ("promote", ADMIN),
     ("demote", ADMIN),
 ];
@@ -85,24 +81,16 @@ const SESSION_COMMANDS: Variants = &[
     ("pass time", SERVER),
 ];
 
-const SYSTEM_COMMANDS: Variants = &[
-    ("begin epoch", ADMIN),
-    ("begin version", NOBODY),
-    ("members", NOBODY),
-    ("groups", NOBODY),
-    ("supersede", NOBODY),
-    ("digest", NOBODY),
-    ("skip", NOBODY),
-    ("resume", SERVER),
-];
+const SYSTEM_COMMANDS: Variants =
+    &[("begin epoch", ADMIN), ("begin version", NOBODY), ("digest", NOBODY), ("skipped", NOBODY)];
 
 /// The numbers of the two requests that contain a request to a group.
 const GROUP: u8 = 0;
-const FORWARDED: u8 = 14;
+const FORWARDED: u8 = 13;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {
-    [&[1, request, 0, 0, 1, command.len().try_into().unwrap()], command].concat()
+    [&[1, request, 1, 0, 1, command.len().try_into().unwrap()], command].concat()
 }
 
 /// Returns the commands of sessions that can carry `command`.
@@ -144,10 +132,10 @@ impl Caller {
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
         self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 20, 0, 0, 0], step].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 18, 1, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
-            self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 0], request].concat());
-            self.try_all(READS, at_least, |read| [&[1, outer, 0, 1, 1], read].concat());
+            self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 1], request].concat());
+            self.try_all(READS, at_least, |read| [&[1, outer, 1, 1, 1], read].concat());
             self.try_all(SESSION_COMMANDS, at_least, |command| {
                 propose(outer, &[&[0x30 + command[0]][..], &[0; 16], &command[1..]].concat())
             });
@@ -178,8 +166,10 @@ fn k1_the_command_of_a_restore_removes_no_group() {
     let server = start(server(data.path(), &address, TcpOptions::default()));
     let orders = server.group("orders").start(Words::default()).unwrap().with_timeout(PATIENCE);
     let mut connection = connect(&address, TcpOptions::default()).unwrap();
-    let supersede = SessionCommand::Plain([0xd1, 1, 4, 7, 9, 1, 1, 0][..].into());
-    connection.send(0, &propose(GROUP, &supersede.encode())).unwrap();
+    let mut supersede = propose(GROUP, &SessionCommand::Plain([1, 2, 7, 9, 1, 1, 0][..].into()).encode());
+    // This is the group of the metadata.
+    supersede[2] = 0;
+    connection.send(0, &supersede).unwrap();
     assert_eq!(connection.receive().unwrap().1, Verdict::NotUnderstood);
     assert_eq!((orders.call(add("a")).unwrap(), server.groups().len()), (1, 1));
 }

@@ -18,7 +18,7 @@ fn has_metric(server: &Server<Words>, name: &str, value: u64) -> bool {
 
 /// Returns whether the server still answers on this connection.
 fn is_open(connection: &mut RawClient) -> bool {
-    connection.send(0, &[1, 0, 0, 2]).is_ok() && connection.receive().is_ok()
+    connection.send(0, &[1, 0, 1, 2]).is_ok() && connection.receive().is_ok()
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_new_cluster_goes_on_with_a_backup() {
     servers[0].backup(&path).wait(PATIENCE).unwrap();
     servers[1].call(add("too late")).unwrap();
     let backup = backup::open(&path).unwrap();
-    assert_eq!(names(&backup), ["", "orders", "payments"]);
+    assert_eq!(names(&backup), ["(metadata)", "", "orders", "payments"]);
     assert_eq!(backup.summary().cluster.servers.values().cloned().collect::<Vec<_>>(), old[..]);
 
     // A restore that fails in the middle can be repeated.
@@ -49,7 +49,7 @@ fn a_new_cluster_goes_on_with_a_backup() {
     let (progress, seen) = std::sync::mpsc::channel();
     backup.restore(directory(data.path(), &addresses[3]), move |at| progress.send(at).unwrap()).unwrap();
     let last = seen.iter().last().unwrap();
-    assert_eq!((last.groups, last.groups_total), (3, 3));
+    assert_eq!((last.groups, last.groups_total), (4, 4));
     assert_eq!(last.bytes, backup.summary().groups.iter().map(|group| group.bytes).sum::<u64>());
     let again = backup.restore(directory(data.path(), &addresses[3]), |_| {}).unwrap_err().to_string();
     assert!(again.contains("is not empty"), "{again}");
@@ -97,7 +97,7 @@ fn a_program_without_a_server_takes_a_backup_and_goes_on_if_a_server_fails() {
     operation.wait(PATIENCE).unwrap();
     assert!(failing.lock().unwrap().is_none());
     let backup = backup::open(&path).unwrap();
-    assert_eq!(names(&backup), ["", "orders"]);
+    assert_eq!(names(&backup), ["(metadata)", "", "orders"]);
     let bytes: u64 = backup.summary().groups.iter().map(|group| group.bytes).sum();
     assert!(bytes > 3 << 20 && bytes == taken.load(Ordering::Relaxed), "{bytes}");
 }
@@ -118,5 +118,5 @@ fn a_group_that_is_removed_meanwhile_is_left_out() {
     assert!(!path.exists());
     servers[1].remove_group("lost").wait(PATIENCE).unwrap();
     operation.wait(PATIENCE).unwrap();
-    assert_eq!(names(&backup::open(&path).unwrap()), ["", "orders"]);
+    assert_eq!(names(&backup::open(&path).unwrap()), ["(metadata)", "", "orders"]);
 }

@@ -196,9 +196,18 @@ fn a_replica_continues_with_its_own_state_if_the_copy_fails() {
     let own = state(&named[0]);
     // The program on n3 has not started the group.
     let error = setup.admin.rebuild(Some("jobs"), "n1", "n3").wait(PATIENCE).unwrap_err().to_string();
-    assert!(error.contains("was not rebuilt") && error.contains("runs no replica"), "{error}");
+    assert!(error.contains("was not rebuilt") && error.contains("does not run the group"), "{error}");
     named[0].call(Change::Add(0)).unwrap();
     assert_eq!(state(&named[0]), own);
+}
+
+#[test]
+fn a_rebuild_is_refused_if_the_group_would_lose_its_majority() {
+    let (setup, [first, _second, third]) = Setup::new(None);
+    first.call(Change::AddRandom).unwrap();
+    drop(third);
+    let error = setup.admin.rebuild(None, "n1", "n2").wait(PATIENCE).unwrap_err().to_string();
+    assert!(error.contains("would have no majority"), "{error}");
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn a_group_that_was_removed_and_created_anew_has_nothing_of_the_old_one() {
         start_on(&back, "orders").call(add("a")).unwrap();
         thread::sleep(Duration::from_millis(300));
         back.stop().unwrap();
-        held_groups(data.path(), &addresses[2]) == [GroupId::MAIN, new[0].id().unwrap()]
+        held_groups(data.path(), &addresses[2]) == [GroupId::METADATA, GroupId::MAIN, new[0].id().unwrap()]
     });
 }
 

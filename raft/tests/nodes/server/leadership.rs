@@ -1,11 +1,11 @@
 //! Leadership, fencing tokens and the status of servers.
 
-use quorate::{LeadershipChange, LeadershipGuard, runtime::leadership::LeadershipChanges};
+use quorate::{LeadershipChange, LeadershipGuard, client::GroupLeadership};
 
 use super::*;
 
 /// Waits until one of the servers may act as the leader. Which one, and its guard.
-fn started(readers: &mut [LeadershipChanges]) -> (usize, LeadershipGuard) {
+fn started(readers: &mut [GroupLeadership]) -> (usize, LeadershipGuard) {
     let mut found = None;
     wait_until("a guard is held", || {
         let mut changes =
@@ -19,7 +19,7 @@ fn started(readers: &mut [LeadershipChanges]) -> (usize, LeadershipGuard) {
     found.unwrap()
 }
 
-fn readers(servers: &[Server<Words>]) -> Vec<LeadershipChanges> {
+fn readers(servers: &[Server<Words>]) -> Vec<GroupLeadership> {
     servers.iter().map(Server::leadership).collect()
 }
 

@@ -108,7 +108,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
         assert_eq!(servers[0].call(add("word")).unwrap(), count);
         assert_eq!(groups[1].call(add("word")).unwrap(), count);
     }
-    // Both logs begin with receipts now. This group is created in an entry behind that of the main group, and commits nothing yet.
+    // Both logs begin with receipts now. The next group commits nothing yet.
     wait_until("the logs are cut", || {
         let made = groups[2].status().map_or(0, |status| status.counters.snapshots_made);
         made > 0 && servers[2].status().counters.snapshots_made > 0
@@ -127,8 +127,9 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     let new = data.path().join("new");
     let states = path(2).join("states");
     fs::rename(&states, data.path().join("states")).unwrap();
-    let without_states = Plan::of(vec![inspect(path(2)).unwrap()]).unwrap_err().to_string();
-    assert!(without_states.contains("is damaged in"), "{without_states}");
+    let without_states = Plan::of(vec![inspect(path(2)).unwrap()]).unwrap();
+    let lost = without_states.lost().iter().filter(|lost| lost.reason.contains("is damaged in"));
+    assert!(lost.map(|lost| &lost.name).eq(["", "early"]) && without_states.has_loss(), "{without_states}");
     fs::rename(data.path().join("states"), &states).unwrap();
     let plan = Plan::of(vec![found]).unwrap();
     assert!(plan.lost().is_empty(), "{plan}");
@@ -204,7 +205,7 @@ fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
 
 /// Returns how often the word is in the file of the main state, as a power failure would leave it.
 fn synced(directory: &Path) -> Option<u64> {
-    Book::open(&directory.join("states/0-1")).unwrap().words.0.get("word").copied()
+    Book::open(&directory.join("states/1-1")).unwrap().words.0.get("word").copied()
 }
 
 #[test]
@@ -218,7 +219,7 @@ fn a_state_on_disk_is_synced_some_time_after_a_command_and_then_left_alone() {
         assert_eq!(server.call(add("word")), Ok(count));
         wait_until("the state is synced", || synced(data.path()) == Some(count));
     }
-    let file = data.path().join("states/0-1/words");
+    let file = data.path().join("states/1-1/words");
     wait_until("reads cause no sync", || {
         let _removed = fs::remove_file(&file);
         server.read(count).unwrap();
@@ -258,19 +259,6 @@ fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
     assert!(synced(data.path()).is_some());
 }
 
-/// The group is created after the first commit, so only the changes in a later commit contain it.
-#[test]
-fn the_commits_of_the_main_state_contain_the_groups_of_the_cluster() {
-    let data = tempfile::tempdir().unwrap();
-    let server = start(Server::open(data.path()));
-    assert_eq!(server.call(add("word")), Ok(1));
-    assert_eq!(group(&server, "orders").call(add("word")), Ok(1));
-    server.stop().unwrap();
-    let server = start(Server::open(data.path()));
-    assert!(server.groups().iter().any(|group| group.name == "orders"));
-    assert_eq!(group(&server, "orders").call(add("word")), Ok(2));
-}
-
 #[test]
 fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
@@ -284,7 +272,7 @@ fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
     wait_until("the second server knows that", || {
         servers[1].status().core.leader.is_some_and(|leader| leader.0 == 1)
     });
-    let hangs = path(0).join("states/0-1/hangs");
+    let hangs = path(0).join("states/1-1/hangs");
     fs::write(&hangs, "").unwrap();
     let mut call = servers[0].call_async(add("word"));
     wait_until("another server leads", || {

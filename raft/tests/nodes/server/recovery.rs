@@ -192,7 +192,7 @@ fn a_recovery_stops_at_an_entry_that_is_intact_nowhere_and_needs_consent() {
     });
     let gap = plan_after(data, [one], |[one]| make_gap(one, 40));
     let cases = [
-        (hole, 120, "the group late is lost"),
+        (hole, 120, "the main group loses entries"),
         (cut_short, KEYS.1, "the end of the log cannot be read on n1"),
         (gap, 40, "the main group loses entries"),
     ];
@@ -223,7 +223,7 @@ fn the_snapshot_before_a_damaged_one_is_used() {
     }
     drop(server);
     let log = quorate::storage::inspect(&path.join("log")).unwrap();
-    let group = &log.log.as_ref().unwrap().groups[0];
+    let group = &log.log.as_ref().unwrap().groups[1];
     let current = log.snapshots.iter().position(|file| Some(file.last) == group.snapshot).unwrap();
     // The server may have saved a later one just before it stopped.
     for file in &log.snapshots[current..] {

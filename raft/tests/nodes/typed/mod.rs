@@ -6,21 +6,21 @@ use cluster::{Cluster, NewCommand, NewQueue, OldCommand, OldQueue, PATIENCE, eve
 use quorate::{
     Consistency, Node, Options, Outcome, Replicated,
     runtime::{RefusalReason, StopReason},
-    typed::{EncodingError, Query, Stored, Typed, encode},
+    typed::{EncodingError, Query, Typed, encode},
 };
 
 fn add(job: &str) -> OldCommand {
     OldCommand::Add(job.into())
 }
 
-fn propose<R: Replicated>(node: &Node<Typed<R>>, command: &R::Command) -> Outcome<Stored<R::Reply>> {
+fn propose<R: Replicated>(node: &Node<Typed<R>>, command: &R::Command) -> Outcome<R::Reply> {
     node.handle().propose(encode(command).unwrap()).wait(PATIENCE).unwrap()
 }
 
 /// Proposes a command until it is accepted.
 fn call<R: Replicated>(node: &Node<Typed<R>>, command: &R::Command) -> R::Reply {
     let accepted = || Some(propose(node, command)).filter(|outcome| refusal(outcome).is_none());
-    eventually("the command is accepted", accepted).applied().unwrap().0
+    eventually("the command is accepted", accepted).applied().unwrap()
 }
 
 fn read<R: Replicated>(node: &Node<Typed<R>>, consistency: Consistency) -> R {

@@ -63,19 +63,16 @@ fn an_idle_group_reaches_a_learner_that_starts_late() {
     check(&plan);
 }
 
-/// A known defect: a state on disk that has failed makes no snapshot, so the new server never catches up, and a skip waits for
-/// that server. When this is fixed, remove the exemption in [`simulate`].
+/// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait for that.
 #[test]
 #[ignore = "slow without optimization: `cargo test-simulations` runs it"]
-#[should_panic(expected = "end of a join after a failure is violated")]
 fn a_server_joins_while_a_state_on_disk_has_failed() {
     pass_with_many_seeds(&include_str!("plans/join_after_failure.json").parse().unwrap());
 }
 
-/// The same defect, for a server that was down while the others compacted their logs.
+/// The same for a server that was down while the others compacted their logs.
 #[test]
 #[ignore = "slow without optimization: `cargo test-simulations` runs it"]
-#[should_panic(expected = "end of a join after a failure is violated")]
 fn a_server_is_behind_while_a_state_on_disk_has_failed() {
     pass_with_many_seeds(&include_str!("plans/lag_after_failure.json").parse().unwrap());
 }

@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate::GroupId;
-
-use super::{copies::read_log, repairs::check_repairs_last};
+use super::repairs::check_repairs_last;
 use crate::{
     plan::ClientRoute,
     servers::{
@@ -133,20 +131,4 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
             format!("m{} has {view:?} in group {group} of {servers:?}; clients saw {latest}, and another has {first:?}", at + 1)
         })
     })
-}
-
-/// Returns whether a server waits for a snapshot that a state on disk cannot make, because it has failed. That is a new server,
-/// or one whose log of the main group ends before the leader's begins.
-pub(in crate::servers) fn is_join_stuck(hosts: &Hosts) -> bool {
-    let joins = hosts.statuses().any(|status| !status.failures.is_empty())
-        && hosts.iter().any(|host| host.status().is_some() && !host.is_established);
-    let main_log = |host: &Host| read_log(&host.machine.disk()).ok()?.groups.remove(&GroupId::MAIN);
-    let leader = hosts.leader_of(0).map(|at| &hosts[at]);
-    let failed_leader =
-        leader.filter(|host| host.status().is_some_and(|status| status.failures.contains_key(&0)));
-    let lags = failed_leader.and_then(main_log).is_some_and(|leader| {
-        let mut logs = hosts.iter().filter(|host| host.status().is_some()).filter_map(main_log);
-        logs.any(|log| log.entries.last().map_or(log.base, |entry| entry.id).index < leader.base.index)
-    });
-    hosts.context.is_on_disk() && (joins || lags)
 }

@@ -1,8 +1,8 @@
 //! Commands at which the state fails, and an operator who does what the guide says about them. The other faults of the plan
 //! continue meanwhile.
 //!
-//! A corrected program applies such a command. That changes the state, but no reply shows it. So the history stays
-//! linearizable even if the operator overrides a server that has applied the command.
+//! A corrected program applies such a command. That changes the state, but no reply shows it.  So the history stays
+//! linearizable even if the only server that has applied the command is lost.
 
 use std::{
     cell::RefCell,
@@ -12,10 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    client::{Admin, OperationError},
-    runtime::Failure,
-};
+use quorate::{client::OperationError, runtime::Failure};
 
 use super::{AdminTask, Operators};
 use crate::{
@@ -26,7 +23,7 @@ use crate::{
     servers::{
         Step, TICK,
         clients::{Clients, OneShot},
-        hosts::{Directory, Host, Hosts},
+        hosts::Hosts,
         ledger::Command,
         program::STATUS_INTERVAL,
         shared::{Context, group_name},
@@ -38,7 +35,7 @@ const FINALITY: &str = "finality of a skip";
 /// The message of the panics.
 const MESSAGE: &str = "a planted bug";
 
-/// How long a server that has applied the command stays down. An operator overrides it after the first refusal.
+/// How long a server that has applied the command stays down. The operator is refused until it is back.
 const DOWNTIME: Duration = Duration::from_secs(15);
 
 /// How long a late operator leaves a failure alone.
@@ -56,11 +53,11 @@ struct Planted {
     corrected: BTreeSet<IpAddr>,
     /// The machines on which it was applied.
     applied: BTreeSet<IpAddr>,
-    /// The machines that an operator has overridden.
-    overridden: BTreeSet<IpAddr>,
+    /// Whether it breaks the timer.
+    is_timer: bool,
     /// Whether a skip was reported as done.
     is_skipped: bool,
-    /// Whether replicas have come or gone since it was planted. Those have promised nothing.
+    /// Whether replicas have come or gone since it was planted. One that has applied it may be gone.
     has_new_members: bool,
 }
 
@@ -81,17 +78,23 @@ pub(in crate::servers) fn fail_in_apply(number: u64, bug: Bug) {
     }
 }
 
+/// Fails, unless the program on this machine is corrected.
+pub(in crate::servers) fn fail_in_timer(number: u64) {
+    if !with(number, |planted| planted.corrected.contains(&Process::current().machine().host())) {
+        fail();
+    }
+}
+
 /// Panics in a way that the simulator does not report.
-pub(in crate::servers) fn fail() {
+fn fail() {
     resume_unwind(Box::new(MESSAGE));
 }
 
 /// Returns whether a planted bug explains this failure.
 pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
-    let is_after_skip = matches!(&failure.cause[..], "promise" | "diverged");
     failure.message == MESSAGE
         || (failure.cause == "abort" && number_in(failure).is_some())
-        || (is_after_skip && PLANTED.with_borrow(|planted| !planted.is_empty()))
+        || (failure.cause == "promise" && PLANTED.with_borrow(|planted| !planted.is_empty()))
 }
 
 /// Returns the number of the planted command that a failure shows.
@@ -119,8 +122,7 @@ pub(in crate::servers) struct FailureOperator {
     task: Option<(AdminTask<()>, Option<u64>)>,
     /// The earliest time for the next operation. The servers have published the effects of the last one by then.
     due: Duration,
-    /// The servers that the last refusals have named, such as `n3`.
-    without: Vec<String>,
+
     /// For a command, the host that loses its power during the first skip, and how long after its beginning.
     interruptions: BTreeMap<u64, (usize, Duration)>,
     /// The time of the next such power failure, the host, the command, and the downtime.
@@ -131,7 +133,7 @@ impl FailureOperator {
     /// Begins a simulation, in which nothing is planted yet.
     pub(in crate::servers) fn new(context: &Context) -> Self {
         PLANTED.take();
-        let (senders, suspects, without, interruptions) = Default::default();
+        let (senders, suspects, interruptions) = Default::default();
         let (context, random) = (context.clone(), Random::new(context.plan.seed, "failures"));
         Self {
             context,
@@ -140,7 +142,6 @@ impl FailureOperator {
             suspects,
             task: None,
             due: Duration::ZERO,
-            without,
             interruptions,
             crash: None,
         }
@@ -156,13 +157,16 @@ impl FailureOperator {
         corrected: Option<(Target, Duration)>,
     ) -> Step {
         let group = if self.context.wanted_groups().contains(&group) { group } else { 0 };
-        // The log's time is lost while timers are suspended, so replies would show whether a timer was skipped.
+        // A broken timer is never skipped.
         let corrected = corrected.filter(|_| bug != Bug::Timer);
         let corrected =
             corrected.map(|(target, after)| Ok((hosts.resolve(group, target)?, after))).transpose()?;
         let number = self.context.next_number();
         let at_once = corrected.filter(|(_, after)| after.is_zero()).map(|(at, _)| hosts[at].machine.host());
-        with(number, |planted| planted.corrected.extend(at_once));
+        with(number, |planted| {
+            planted.corrected.extend(at_once);
+            planted.is_timer = bug == Bug::Timer;
+        });
         self.interruptions.extend(corrected.map(|corrected| (number, corrected)));
         self.send_unchecked(hosts, clients, group, Command::Poison(number, bug));
         hosts.disturb();
@@ -184,11 +188,9 @@ impl FailureOperator {
 
     fn known(&self, hosts: &Hosts) -> Option<String> {
         let FailureOperator { senders, task, due, crash, .. } = &self;
-        let reported = hosts.statuses().find_map(|status| {
-            let failure = status.failures.values().next().map(ToString::to_string);
-            let suspended = || status.suspended.first().map(|group| format!("group {group} is suspended"));
-            Some(format!("{} says: {}", status.node, failure.or_else(suspended)?))
-        });
+        let reported = hosts
+            .statuses()
+            .find_map(|status| Some(format!("{} says: {}", status.node, status.failures.values().next()?)));
         let is_busy = !senders.is_empty() || task.is_some() || crash.is_some() || self.context.now() < *due;
         reported.or_else(|| is_busy.then(|| "an operator still handles a failure".to_owned()))
     }
@@ -215,7 +217,7 @@ impl FailureOperator {
             self.due = now + 2 * STATUS_INTERVAL;
         }
         if self.task.is_none() && now >= self.due {
-            self.begin_handling(hosts, operators, clients);
+            self.begin_handling(hosts, operators);
         }
         self.check_suspects(hosts, clients);
         check_promises(hosts);
@@ -249,46 +251,30 @@ impl FailureOperator {
         }
     }
 
-    /// Skips a failure that a server reports. If a timer was skipped, removes the cause and resumes the group.
-    fn begin_handling(&mut self, hosts: &mut Hosts, operators: &Operators, clients: &Clients) {
+    /// Skips a failure that a server reports.
+    fn begin_handling(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let mut failures: Vec<_> = hosts.statuses().flat_map(|status| status.failures.clone()).collect();
         failures.retain(|(_, failure)| matches!(&failure.cause[..], "panic" | "abort"));
-        let suspended = hosts.statuses().find_map(|status| status.suspended.first().copied());
         if let Some((group, failure)) = self.random.pick(&failures).cloned() {
             self.begin_skip(hosts, operators, group, &failure);
-        } else if let Some(group) = suspended {
-            // If this command comes too late, the timer fails again, and is skipped again.
-            self.send_unchecked(hosts, clients, group, Command::Defuse);
-            self.context.note(format!("resume group {group}"));
-            let resume = move |admin: Admin| {
-                os::sleep(STATUS_INTERVAL);
-                admin.resume(group_name(group).as_deref()).wait(Duration::MAX)
-            };
-            self.task = Some((operators.start_admin(hosts, resume), None));
-            self.context.count(Count::GroupsResumed);
-        } else {
-            return;
+            hosts.disturb();
         }
-        hosts.disturb();
     }
 
     fn begin_skip(&mut self, hosts: &Hosts, operators: &Operators, group: usize, failure: &Failure) {
-        let (index, number, without) = (failure.index, number_in(failure), self.without.clone());
-        self.context.note(format!("skip index {index} of group {group} without {without:?}"));
-        if let Some(number) = number {
-            let is_named = |host: &&Host| matches!(host.directory, Directory::Of(node) if without.contains(&node.to_string()));
-            let overridden = hosts.iter().filter(is_named).map(|host| host.machine.host());
-            with(number, |planted| planted.overridden.extend(overridden));
-            if let Some((at, after)) = self.interruptions.remove(&number) {
-                let downtime = if after.is_zero() { DOWNTIME } else { after };
-                self.crash = Some((self.context.now() + after, at, number, downtime));
-            }
+        let (index, number) = (failure.index, number_in(failure));
+        self.context.note(format!("skip index {index} of group {group} "));
+        if let Some(number) = number
+            && let Some((at, after)) = self.interruptions.remove(&number)
+        {
+            let downtime = if after.is_zero() { DOWNTIME } else { after };
+            self.crash = Some((self.context.now() + after, at, number, downtime));
         }
         let task = operators.start_admin(hosts, move |admin| {
             // A server that has applied the command is down by then.
             os::sleep(TICK);
-            let without: Vec<_> = without.iter().map(String::as_str).collect();
-            admin.skip(group_name(group).as_deref(), index, &without).wait(Duration::MAX)
+
+            admin.skip(group_name(group).as_deref(), index).wait(Duration::MAX)
         });
         self.task = Some((task, number));
     }
@@ -301,10 +287,16 @@ impl FailureOperator {
     ) {
         self.context.note(format!("the handling of a failure has ended: {end:?}"));
         let refusal = if let Err(OperationError::Refused(text)) = end { text.as_str() } else { "" };
-        if let Some(server) = refusal.split("`--without ").nth(1).and_then(|rest| rest.split('`').next()) {
-            return self.without.push(server.to_owned());
+        if refusal.contains("only commands can be skipped")
+            || (number.is_none() && refusal.contains("has applied"))
+        {
+            let machines = || hosts.iter().map(|host| host.machine.host());
+            PLANTED.with_borrow_mut(|planted| {
+                planted.values_mut().filter(|it| it.is_timer).for_each(|it| it.corrected.extend(machines()));
+            });
+            self.context.count(Count::TimersCorrected);
+            return restart_failed(hosts, |failure| failure.command.is_none());
         }
-        let has_overridden = !std::mem::take(&mut self.without).is_empty();
         let Some(number) = number.filter(|_| end.is_ok() || refusal.contains("has applied")) else { return };
         // The bug is fixed in any case. After a skip, that must make no difference to any server that starts later.
         with(number, |planted| {
@@ -312,18 +304,22 @@ impl FailureOperator {
             planted.corrected.extend(hosts.iter().map(|host| host.machine.host()));
         });
         if end.is_ok() {
-            self.context.count(if has_overridden { Count::SkipsWithOverride } else { Count::Skips });
+            self.context.count(Count::Skips);
             return;
         }
         self.context.count(Count::SkipsRefused);
-        for at in 0..hosts.len() {
-            let mut failures = hosts[at].status().into_iter().flat_map(|status| status.failures.clone());
-            if failures.any(|(_, failure)| number_in(&failure) == Some(number)) {
-                hosts.stop(at, STATUS_INTERVAL);
-            }
-        }
-        hosts.disturb();
+        restart_failed(hosts, |failure| number_in(failure) == Some(number));
     }
+}
+
+/// Restarts the servers that report such a failure.
+fn restart_failed(hosts: &mut Hosts, is_corrected: impl Fn(&Failure) -> bool) {
+    for at in 0..hosts.len() {
+        if hosts[at].status().is_some_and(|status| status.failures.values().any(|it| is_corrected(it))) {
+            hosts.stop(at, STATUS_INTERVAL);
+        }
+    }
+    hosts.disturb();
 }
 
 /// Checks that a skipped command was never applied by a server that had to promise.
@@ -331,7 +327,7 @@ fn check_promises(hosts: &Hosts) {
     let broken = PLANTED.with_borrow_mut(|planted| {
         planted.iter_mut().find_map(|(number, planted)| {
             planted.has_new_members |= hosts.is_reconfiguring;
-            let host = planted.applied.difference(&planted.overridden).next();
+            let host = planted.applied.first();
             Some((*number, *host.filter(|_| planted.is_skipped && !planted.has_new_members)?))
         })
     });

@@ -396,8 +396,9 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
     let latest = logs.filter_map(|(_, log)| log.last()).max();
     let mut plan = Plan::of(all).map_err(|error| error.to_string())?;
     context.note(plan.to_string());
-    let (main, mut promise) = (&plan.choices()[0], Promise::AllSurvivors);
-    if !main.has_loss() && Some(main.last) < latest {
+    let (main, mut promise) =
+        (plan.choices().iter().find(|it| it.group == GroupId::MAIN), Promise::AllSurvivors);
+    if let Some(main) = main.filter(|main| !main.has_loss() && Some(main.last) < latest) {
         return Err(format!(
             "the chosen log ends with {}, but the most recent one with {latest:?}",
             main.last

@@ -10,7 +10,7 @@ use serde::Serialize;
 pub(crate) use self::voters::{Impairment, Reports};
 use super::reports::ServerStatus;
 use crate::{
-    group::describe_group,
+    group::{METADATA_NAME, describe_group},
     health::{Condition, Kind, Severity},
 };
 
@@ -107,9 +107,13 @@ impl Reports<'_> {
             let is_consequence = |it: &Condition| {
                 it.name != Kind::MemberSilent.name() && absent.iter().any(|server| is_about(it, *server))
             };
-            for condition in
-                report.conditions.iter().filter(|it| it.severity == severity && !is_consequence(it))
-            {
+            // The metadata and the main group have the same servers, so they often have the same problem.
+            let is_repeated = |it: &Condition| {
+                let is_same = |main: &Condition| main.group.is_empty() && main.message == it.message;
+                it.group == METADATA_NAME && report.conditions.iter().any(is_same)
+            };
+            let conditions = report.conditions.iter().filter(|it| it.severity == severity);
+            for condition in conditions.filter(|it| !is_consequence(it) && !is_repeated(it)) {
                 let text = condition.to_string();
                 match messages.iter_mut().find(|(known, _)| *known == text) {
                     Some((_, servers)) => servers.push(format!("n{node}")),

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     protocol::{QuorumReport, ServerReport},
-    runtime::MemberReport,
+    runtime::{Failure, MemberReport},
 };
 
 fn quorum(group: &str, voters: &[u64], impaired: &[u64]) -> QuorumReport {
@@ -104,6 +104,21 @@ fn voters_are_checked_by_the_rules_of_the_fault_tolerance() {
     assert_eq!(reports.check_voters("a", &[1, 3]), Err((3, Impairment::NotFollowing)));
     assert_eq!(reports.check_voters("", &[1, 5]), Err((5, Impairment::NoAnswer)));
     assert_eq!(reports.check_voters("", &[2, 4]), Err((2, Impairment::NoConnection(4))));
+}
+
+#[test]
+fn halted_replicas_are_accepted_only_in_a_group_without_a_healthy_one() {
+    let accepts = |impaired: &[u64], halted: usize| {
+        let mut reports = cluster(3, 3);
+        reports[0].quorums.push(quorum("a", &[1, 2, 3], impaired));
+        let [method, cause, message] = <[String; 3]>::default();
+        let failure = Failure { group: "a".to_owned(), index: 7, method, cause, message, command: None };
+        reports[..halted].iter_mut().for_each(|report| report.failures.push(failure.clone()));
+        Reports::new(&reports).accepting_failed_groups().check_voters("a", &[1, 2, 3]).is_ok()
+    };
+    assert!(accepts(&[1, 2, 3], 3) && accepts(&[1, 2, 3], 2));
+    assert!(!accepts(&[1, 2], 2), "n3 has the only good state");
+    assert!(!accepts(&[1, 2, 3], 1), "the others are impaired for another reason");
 }
 
 /// Tries every set of missing links among five servers, and every set of failures that the result allows.

@@ -88,7 +88,8 @@ impl<'a> Reports<'a> {
     /// says so is enough.
     pub(crate) fn impairment(&self, server: u64, group: &str) -> Option<Impairment<'a>> {
         let Some(report) = self.by_node.get(&server).copied() else { return Some(Impairment::NoAnswer) };
-        // A server that knows no leader of the metadata or of the main group is probably cut off, also in its quiesced groups.
+        // A server that knows no leader of the main group, and is impaired in the metadata too, is probably cut off, also in
+        // its quiesced groups.
         let lacks_metadata =
             self.impaired_in.get(METADATA_NAME).is_some_and(|servers| servers.contains(&server));
         let is_everywhere =

@@ -22,7 +22,7 @@ use crate::{
         Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
         applier::ApplyJob,
         request::batch::Waiter,
-        tests::{Journal, many, one},
+        tests::{Extended, Journal, many, one},
         writer::{WriteJob, Writer},
     },
 };
@@ -35,7 +35,6 @@ mod membership;
 mod pipelined;
 mod reads;
 mod readys;
-
 mod snapshot_memberships;
 mod status;
 mod transfers;
@@ -47,7 +46,7 @@ type Outgoing = Vec<Envelope>;
 struct Member {
     driver: Driver,
     writer: Writer<MemStorage>,
-    applier: Applier<Journal>,
+    applier: Applier<Extended<Journal>>,
 }
 
 struct Cluster {
@@ -75,9 +74,9 @@ impl Driver {
         config: Config,
         options: Options,
         storage: &impl StorageWriter,
-    ) -> (Self, Applier<Journal>) {
+    ) -> (Self, Applier<Extended<Journal>>) {
         let conditions = Conditions::new(Logger::root(Discard, o!()));
-        Self::open(config, options, (Journal::default(), None), storage, conditions).unwrap()
+        Self::open(config, options, Extended::default(), storage, conditions).unwrap()
     }
 
     fn run(&mut self, outgoing: &mut Outgoing) {
@@ -126,7 +125,7 @@ impl Driver {
     }
 
     fn take_apply_jobs(&mut self) -> Vec<ApplyJob> {
-        if self.snapshots.is_rebuilding() { Vec::new() } else { std::mem::take(&mut self.dispatch.jobs) }
+        std::mem::take(&mut self.dispatch.jobs)
     }
 
     fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
@@ -262,7 +261,7 @@ impl Cluster {
     }
 
     fn lines(&mut self, id: usize) -> Vec<String> {
-        self.nodes[id - 1].applier.state_machine().lines.clone()
+        self.nodes[id - 1].applier.state_machine().inner.lines.clone()
     }
 }
 
@@ -410,12 +409,12 @@ fn a_node_starts_again_from_its_snapshot() {
     }
     let storage = cluster.storages[0].clone();
     let mut node = Member::new(Config::new(NodeId(1), 99), &storage, &options);
-    let restored = node.applier.state_machine().lines.len();
+    let restored = node.applier.state_machine().inner.lines.len();
     let applied = node.driver.dispatch.applied;
     assert!(restored > 0 && applied > LogIndex(3), "restored {restored} up to {applied}");
     node.driver.raw.campaign().unwrap();
     node.run(&mut Outgoing::default());
-    assert_eq!(node.applier.state_machine().lines.len(), 10);
+    assert_eq!(node.applier.state_machine().inner.lines.len(), 10);
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl Slow {
     }
 
     fn lines(&self) -> &[String] {
-        &self.member.applier.state_machine().lines
+        &self.member.applier.state_machine().inner.lines
     }
 }
 

@@ -51,7 +51,7 @@ impl StorageWriter for Recorder {
 struct Node {
     driver: Driver,
     writer: Writer<Recorder>,
-    applier: Applier<Journal>,
+    applier: Applier<Extended<Journal>>,
     recorder: Recorder,
 }
 
@@ -98,7 +98,7 @@ impl Node {
     }
 
     fn lines(&self) -> &[String] {
-        &self.applier.state_machine().lines
+        &self.applier.state_machine().inner.lines
     }
 }
 

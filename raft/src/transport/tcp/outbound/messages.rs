@@ -42,7 +42,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Arc<Peer>) {
         // with new ones.
         let mut dropped = peer.drop_waiting();
         if !peer.is_closed() {
-            // The main group always gets a report. Other groups get one only if they had messages to send, because
+            // Group 0 always gets a report. Other groups get one only if they had messages to send, because
             // there may be thousands of them.
             dropped.retain(|queued| queued.group() != Some(GroupId::DEFAULT));
             shared.report_lost(dropped);

@@ -41,7 +41,7 @@ impl Inboxes {
         attached.get(&group).filter(|own| own.replica == replica).map(|own| Arc::clone(&own.inbox))
     }
 
-    /// Returns the inboxes of all groups, that of the main group first.
+    /// Returns the inboxes of all groups, that of group 0 first.
     pub(crate) fn all(&self) -> Vec<Arc<dyn Inbox>> {
         self.attached.read().values().map(|own| Arc::clone(&own.inbox)).collect()
     }

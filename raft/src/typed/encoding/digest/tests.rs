@@ -1,4 +1,4 @@
-//! Which values have equal digests, and which do not.
+//! Which values have equal digests or fingerprints, and which do not.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -135,6 +135,58 @@ fn a_value_that_is_too_deep_is_refused() {
     struct Chain(Vec<Chain>);
     let chain = (0..200).fold(Chain(Vec::new()), |chain, _| Chain(vec![chain]));
     assert_eq!(Digest::of(&chain), Err(EncodingError::TooDeep));
+}
+
+/// An untagged enum may be decoded as a variant that differs only in this way.
+#[test]
+fn a_fingerprint_sees_what_a_digest_ignores() {
+    fn check(one: &impl Serialize, other: &impl Serialize) {
+        assert_eq!(of(one), of(other));
+        assert_ne!(fingerprint(one).unwrap().0, fingerprint(other).unwrap().0);
+    }
+    #[derive(Serialize)]
+    struct Unit;
+    #[derive(Serialize)]
+    struct Newtype(u8);
+    #[derive(Serialize)]
+    struct Pair(u8, u8);
+    #[derive(Serialize)]
+    struct Point {
+        x: u8,
+        y: u8,
+    }
+    #[derive(Serialize)]
+    #[serde(untagged)]
+    enum Untagged {
+        Forward { x: u8, y: u8 },
+        Backward { y: u8, x: u8 },
+    }
+    #[derive(Serialize)]
+    enum Old {
+        Stop,
+        #[serde(rename = "Stop")]
+        Halt,
+    }
+    #[derive(Serialize)]
+    enum New {
+        Stop,
+    }
+    check(&1_u8, &1_u16);
+    check(&1_u8, &1_i8);
+    check(&1_u128, &1_i128);
+    check(&1_f32, &1_f64);
+    check(&f32::NAN, &-f32::NAN);
+    check(&f64::NAN, &-f64::NAN);
+    check(&'a', &"a");
+    check(&(), &Unit);
+    check(&1_u8, &Newtype(1));
+    check(&(1_u8, 2_u8), &Pair(1, 2));
+    check(&[0; 0], &vec![0; 0]);
+    check(&vec![1, 2], &BTreeSet::from([1, 2]));
+    check(&Point { x: 1, y: 2 }, &Untagged::Forward { x: 1, y: 2 });
+    check(&Untagged::Forward { x: 1, y: 2 }, &Untagged::Backward { x: 1, y: 2 });
+    check(&Old::Stop, &Old::Halt);
+    check(&Old::Stop, &New::Stop);
 }
 
 /// Servers with different releases of the library compare their digests.

@@ -224,7 +224,7 @@ fn a_leader_that_is_cut_off_from_its_peers_refuses_reads_when_it_has_stepped_dow
     wait_until("the leader has stepped down", || one.status().core.leader.is_none());
     // The first read can never begin, so it waits for the whole timeout. The second one needs a leader.
     for (id, consistency) in [(1, &[4, 0xff, 0x7f][..]), (2, &[0])] {
-        connection.send(id, &[&[1, 0, 0, 1, 1, 2], consistency, &[0]].concat()).unwrap();
+        connection.send(id, &[&[1, 0, 1, 1, 1, 2], consistency, &[0]].concat()).unwrap();
     }
     assert_eq!([(); 2].map(|()| connection.receive().unwrap().0), [2, 1]);
 }

@@ -21,7 +21,7 @@ const REFUSED: u8 = 3;
 const NOT_UNDERSTOOD: u8 = 6;
 
 /// A linearizable read of the whole state of the main group.
-const READ_STATE: [u8; 8] = [1, 0, 0, 1, 1, 2, 0, 0];
+const READ_STATE: [u8; 8] = [1, 0, 1, 1, 1, 2, 0, 0];
 
 /// Returns a hello without an identity, as described in `docs/wire-format.md`.
 fn hello(purpose: u8) -> Vec<u8> {
@@ -72,7 +72,7 @@ fn request_to_propose(command: &[u8]) -> Vec<u8> {
     // 0x30 is a command that needs no session. The leader fills in the 16 bytes of its timestamp.
     let command = [&[0x30][..], &[0; 16], command].concat();
     // This proposes one command to the main group.
-    let mut message = vec![1, 0, 0, 0, 1];
+    let mut message = vec![1, 0, 1, 0, 1];
     prost::encode_length_delimiter(command.len(), &mut message).unwrap();
     request(0, &[message, command].concat())
 }
@@ -143,9 +143,9 @@ fn a_server_without_a_replica_forwards_a_request_unless_it_was_forwarded_already
     orders.unwrap().with_timeout(PATIENCE).call(add("a")).unwrap();
     wait_until("the first server knows the group", || !servers[0].groups().is_empty());
     let mut connection = connect(&addresses[0]);
-    // These are the requests 0 and 14, with a linearizable read of the whole state of group 1.
-    for (kind, expected) in [(0, READ), (14, REFUSED)] {
-        connection.write_all(&request(0, &[1, kind, 1, 1, 1, 2, 0, 0])).unwrap();
+    // These are the requests 0 and 13, with a linearizable read of the whole state of group 2.
+    for (kind, expected) in [(0, READ), (13, REFUSED)] {
+        connection.write_all(&request(0, &[1, kind, 2, 1, 1, 2, 0, 0])).unwrap();
         assert_eq!(answer(&mut connection).unwrap()[1], expected);
     }
 }

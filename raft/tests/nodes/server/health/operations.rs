@@ -67,7 +67,7 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
     // The join cannot end before the group is started.
     let new = start_fragile(server_in(&data.path().join("2"), &second).join(&first), false);
     let mut replace = healthy.replace("n1", "n2");
-    await_obstacle(&mut replace, "does not run the group orders");
+    await_obstacle(&mut replace, "n2 says: the group orders must have a replica");
     orders.call(()).unwrap();
     let _failing = start_orders(&new, true);
     await_obstacle(&mut replace, "n2 says: cannot apply the log");
@@ -89,7 +89,7 @@ fn l6_promotion_of_a_stalled_learner_says_why_it_waits_and_is_cancelled_or_refus
     // The promotion cannot end before the learner has started this group too.
     let _orders = voter.group("orders").timeout(PATIENCE).start(Words::default()).unwrap();
     let mut promotion = voter.promote("n2");
-    await_obstacle(&mut promotion, "does not run the group orders");
+    await_obstacle(&mut promotion, "n2 says: the group orders must have a replica");
 
     disk.hangs.store(true, Ordering::Relaxed);
     await_obstacle(&mut promotion, "n2 says: the disk has finished no write");

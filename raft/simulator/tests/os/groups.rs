@@ -1,0 +1,161 @@
+//! A group that has failed, has a new version or is idle, while servers come and go.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quorate::{
+    Replicated, Server, ServerBuilder,
+    client::{Admin, Client},
+    logging::discard,
+};
+use quorate_simulator::os::{self, Config, Machine, Os, Process, sleep};
+use serde::{Deserialize, Serialize};
+
+use crate::{SECOND, cluster::ADDRESSES, machine};
+
+const FOURTH: &str = "10.0.0.4:7000";
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct State {
+    version: u32,
+    /// The rest of a lease.
+    lease: Duration,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Version,
+    Lease(Duration),
+    Panic,
+}
+
+impl Replicated for State {
+    type Command = Command;
+    type Reply = (u32, Duration);
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, command: Command) -> Self::Reply {
+        match command {
+            Command::Version => {}
+            Command::Lease(time) => self.lease = time,
+            // The simulator does not report this kind of panic.
+            Command::Panic => std::panic::resume_unwind(Box::new("a bug")),
+        }
+        (self.version, self.lease)
+    }
+
+    fn query(&self, _: &Command) -> Option<Self::Reply> {
+        Some((self.version, self.lease))
+    }
+
+    fn begin_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.lease = self.lease.saturating_sub(passed);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        Some(self.lease).filter(|lease| !lease.is_zero())
+    }
+}
+
+/// A server, and the process that runs it.
+struct Running(Process, Arc<Mutex<Option<Arc<Server<State>>>>>);
+
+impl Running {
+    fn start(machine: &Machine, enter: fn(ServerBuilder<State>) -> ServerBuilder<State>) -> Self {
+        let (running, host) = (Self(machine.start_process("server"), Arc::default()), machine.host());
+        let slot = Arc::clone(&running.1);
+        running.0.spawn("main", move || {
+            let builder = Server::open("/data").listen(format!("{host}:7000")).insecure().logger(discard());
+            let builder = builder.configure(|config| config.disk.segment_bytes = 64 << 10);
+            let server = Arc::new(enter(builder).start(State::default()).unwrap());
+            *slot.lock() = Some(Arc::clone(&server));
+            server.wait()
+        });
+        running
+    }
+
+    /// Runs `action` in the process of the server.
+    fn run<T: Send + 'static>(&self, action: impl FnOnce(&Server<State>) -> T + Send + 'static) -> T {
+        let server = self.1.lock().clone().unwrap();
+        self.0.spawn("action", move || action(&server)).join().unwrap()
+    }
+}
+
+fn create(builder: ServerBuilder<State>) -> ServerBuilder<State> {
+    builder.cluster(ADDRESSES)
+}
+
+/// Runs `main` with three servers, when version 2 is active on all of them.
+fn with_cluster(main: impl Fn(&Os, &[Machine], Vec<Running>)) {
+    for seed in 0..3 {
+        let outcome = os::run(Config::new(seed), |os| {
+            let machines: Vec<_> = (1..=3).map(|number| machine(&os, number)).collect();
+            let servers = machines.iter().map(|machine| Running::start(machine, create)).collect();
+            sleep(15 * SECOND);
+            assert_eq!(client().call(Command::Version).unwrap().0, 2);
+            main(&os, &machines, servers);
+        });
+        assert_eq!(outcome.result, Ok(()), "seed {seed}");
+    }
+}
+
+fn client() -> Client<State> {
+    Client::builder(ADDRESSES).connect()
+}
+
+#[test]
+fn servers_are_added_and_removed_while_the_main_group_has_failed() {
+    with_cluster(|os, _, servers| {
+        client().call(Command::Panic).unwrap_err();
+        let fourth = Running::start(&machine(os, 4), |builder| builder.join(ADDRESSES[0]));
+        sleep(SECOND);
+        let admin = Admin::builder([ADDRESSES[1], FOURTH]).connect();
+        admin.promote(FOURTH).wait(60 * SECOND).unwrap();
+        admin.remove(ADDRESSES[0]).wait(60 * SECOND).unwrap();
+
+        // A server that is lost cannot promise that it has not applied the command.
+        servers[2].0.kill();
+        let index = fourth.run(|server| server.status().failure.unwrap().index);
+        let refusal = admin.skip(None, index).wait(60 * SECOND).unwrap_err().to_string();
+        assert!(refusal.contains("remove it first"), "{refusal}");
+        admin.remove(ADDRESSES[2]).wait(60 * SECOND).unwrap();
+        admin.skip(None, index).wait(60 * SECOND).unwrap();
+        fourth.run(|server| server.call(Command::Version)).unwrap();
+    });
+}
+
+#[test]
+fn a_new_group_begins_with_the_version_of_its_servers_even_if_one_is_down() {
+    with_cluster(|_, _, servers| {
+        servers[2].0.kill();
+        let start = |server: &Server<State>| server.group("new").start(State::default()).unwrap();
+        let (_first, second) = (servers[0].run(start), servers[1].run(start));
+        let (read, reply) =
+            servers[1].run(move |_| (second.query(Command::Version), second.call(Command::Version)));
+        assert_eq!((read.unwrap().0, reply.unwrap().0), (2, 2));
+    });
+}
+
+#[test]
+fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
+    const LEASE: Duration = Duration::from_secs(15);
+    with_cluster(|os, machines, mut servers| {
+        let (client, begin) = (client(), os.now());
+        client.call(Command::Lease(LEASE)).unwrap();
+        for at in (0..3).cycle() {
+            servers[at].run(Server::stop).unwrap();
+            servers[at].0.kill();
+            servers[at] = Running::start(&machines[at], create);
+            sleep(SECOND);
+            if client.query(Command::Version).unwrap().1.is_zero() {
+                break;
+            }
+            assert!(os.now() - begin < 2 * LEASE, "the lease is still held");
+        }
+        assert!(os.now() - begin >= LEASE, "the lease has ended early");
+    });
+}

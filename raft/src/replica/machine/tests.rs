@@ -1,0 +1,124 @@
+//! A replica's state machine without a node. The tests of typed states use it too.
+
+use std::{path::PathBuf, sync::mpsc};
+
+use tempfile::TempDir;
+
+pub(crate) use super::ReplicaMachine;
+use super::*;
+use crate::{
+    consensus::NodeId,
+    data_dir::DataDir,
+    env::file_system,
+    logging,
+    replica::Failures,
+    server::format_tests,
+    typed::{State, States},
+};
+
+/// What the replicas of one server share.
+pub(crate) struct Host {
+    failures: Arc<Failures>,
+    directory: TempDir,
+}
+
+impl Host {
+    pub(crate) fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(file_system(), directory.path()).unwrap();
+        Self { failures: Arc::new(Failures::open(&data, &logging::discard()).unwrap()), directory }
+    }
+
+    pub(crate) fn states(&self) -> PathBuf {
+        self.directory.path().join("states")
+    }
+
+    /// Starts the replica `node` of group 7 as a node does. Also returns the last entry that its state contains.
+    pub(crate) fn start<S: State>(&self, node: u64, state: S) -> (ReplicaMachine, EntryId) {
+        let group = GroupId(7);
+        let mut machine = ReplicaMachine::new(GroupState {
+            group,
+            user: state
+                .open_in(States::new(file_system(), self.states()).place(group, NodeId(node)))
+                .unwrap(),
+            state_type: StateType::of::<S>(),
+            system: SystemState::new(53, 1),
+            guard: ApplyGuard::new(&self.failures, group, "orders", LogIndex::ZERO),
+            versions: Arc::default(),
+            digests: Digests::new(None),
+            is_changed: false,
+            comparison: None,
+        });
+        let applied = machine.recover().unwrap();
+        (machine, applied)
+    }
+}
+
+impl ReplicaMachine {
+    /// Applies the command of a session as the next entry.
+    pub(crate) fn apply_next(
+        &mut self,
+        command: impl Into<Bytes>,
+    ) -> Result<Option<SessionResponse>, StopReason> {
+        self.apply(&Entry::command(EntryId::new(1, self.applied.index.0 + 1), command))
+    }
+
+    pub(crate) fn view<V: 'static>(&self) -> V {
+        let (sender, receiver) = mpsc::channel();
+        self.query(ReplicaQuery(Box::new(move |state, _| sender.send(state.view()).unwrap())));
+        *receiver.recv().unwrap().unwrap().downcast().unwrap()
+    }
+
+    pub(crate) fn snapshot_bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.snapshot(false)(&mut bytes).unwrap();
+        bytes
+    }
+}
+
+#[test]
+fn damaged_commands_are_answered_so_and_given_to_nobody() {
+    let mut machine = Host::new().start(1, ()).0;
+    for damaged in ["", "\x31", "\x32\x01"] {
+        let response = machine.apply_next(damaged).unwrap();
+        assert_eq!(response, Some(SessionResponse::Refused(SessionRefusal::NotUnderstood)), "{damaged:?}");
+    }
+    assert!(!machine.state.is_changed);
+}
+
+/// A newer version may know the command. If this node ignored it and continued, its state would differ from the state
+/// of the others.
+#[test]
+fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
+    let mut machine = Host::new().start(1, ()).0;
+    for newer in ["\x2f", "\x36", "hello"] {
+        assert!(machine.check()(&newer.into()).is_err(), "{newer:?}");
+        assert!(matches!(machine.apply_next(newer), Err(StopReason::UnknownCommand { .. })), "{newer:?}");
+    }
+}
+
+#[test]
+fn each_new_epoch_is_greater_also_if_the_clock_has_gone_back() {
+    let mut machine = Host::new().start(1, ()).0;
+    for (at_least, begun) in [(100, 100), (7, 101), (101, 102)] {
+        let response = machine.apply_next(SystemCommand::BeginEpoch(at_least).encode_plain()).unwrap();
+        assert_eq!(
+            (response, machine.status().epoch),
+            (Some(SessionResponse::Applied(Reply::Epoch(begun))), begun)
+        );
+    }
+}
+
+#[test]
+fn records_of_every_version_can_be_read() {
+    let head = SessionCommand::Plain(Bytes::new()).encode();
+    let record = |sessions, commands| Record {
+        applied: (Term(3), LogIndex(300)),
+        system: SystemState::new(53, 2),
+        sessions,
+        commands,
+    };
+    let commands = vec![(LogIndex(300), head, Some(Reply::User("reply".into())))];
+    let records = [record(Some(StoredSessions::default()), Vec::new()), record(None, commands)];
+    format_tests::check(&["server-commits-1"], &records);
+}

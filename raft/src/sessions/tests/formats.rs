@@ -1,0 +1,55 @@
+//! Commands of client sessions, and the sessions in a snapshot: see `raft/tests/formats`.
+
+use super::*;
+use crate::{server::format_tests::files, sessions::stamp};
+
+const COMMANDS: &str = "session-commands-3";
+const SNAPSHOTS: &str = "server-system-snapshots-1";
+
+const SESSION: SessionId = SessionId { index: LogIndex(300), nonce: 0x5eed };
+const TIMESTAMP: Timestamp = Timestamp { term: Term(3), elapsed_ms: 60_000 };
+
+fn commands() -> [(&'static str, SessionCommand); 6] {
+    let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
+    [
+        ("plain", SessionCommand::Plain("x".into())),
+        ("open", SessionCommand::Open { nonce: SESSION.nonce, options }),
+        ("apply", apply(SESSION, 2, 1, "x")),
+        ("keep alive", SessionCommand::KeepAlive(SESSION)),
+        ("close", SessionCommand::Close(SESSION)),
+        ("pass time", SessionCommand::PassTime),
+    ]
+}
+
+#[test]
+fn commands_of_this_version_mean_what_they_meant() {
+    files::expect_today(
+        COMMANDS,
+        &commands().map(|(name, command)| (name, stamp(command.encode(), TIMESTAMP).to_vec())),
+    );
+    for (name, bytes) in files::read(COMMANDS) {
+        let (_, command) = commands().into_iter().find(|(known, _)| *known == name).unwrap();
+        assert_eq!(SessionCommand::decode(&bytes.into()), Ok(command), "{name}");
+    }
+}
+
+#[test]
+fn snapshots_of_this_version_hold_the_sessions_before_the_state() {
+    let mut replica = Replica { index: LogIndex(298), time: TIMESTAMP, ..Replica::default() };
+    commands()[..3].iter().for_each(|(_, command)| drop(replica.apply(command)));
+    files::expect_today(SNAPSHOTS, &[("one session", bytes_of(replica.table.contents()))]);
+    for (name, bytes) in files::read(SNAPSHOTS) {
+        assert!(
+            (0..bytes.len()).all(|length| SnapshotHeader::read(&mut &bytes[..length]).is_err()),
+            "{name}"
+        );
+        let mut rest = &[&bytes[..], b"state"].concat()[..];
+        let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut rest).unwrap();
+        assert_eq!(
+            (system, &sessions, rest),
+            (SystemState::new(300, 2), &replica.table.contents(), &b"state"[..])
+        );
+        replica.table.restore(sessions);
+        assert_eq!(replica.apply(&apply(SESSION, 2, 1, "x")), applied(2), "{name}: it was applied before");
+    }
+}
