@@ -149,6 +149,17 @@ fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
 }
 
 #[test]
+fn the_main_group_is_recovered_without_the_metadata() {
+    let main = || log(9, &[(1, 9)]);
+    // The first leader of the metadata was not elected yet.
+    let early = Plan::of(vec![report(1, [log(0, &[]), main()])]).unwrap();
+    assert_eq!((early.choices()[1].last.index.0, early.has_loss()), (9, false));
+    let damaged =
+        Plan::of(vec![report(1, [main().compacted(5).without_snapshot(), main(), main()])]).unwrap();
+    assert_eq!((damaged.choices()[1].last.index.0, damaged.lost().len(), damaged.has_loss()), (9, 1, true));
+}
+
+#[test]
 fn entries_after_a_gap_are_kept_only_if_they_are_proved_to_continue_the_others() {
     let late = |commit| log(commit, &[(1, 4), (3, 9)]).after_gap(4);
     assert_eq!(kept([late(4), log(4, &[(1, 4)])]), "9@3 of 9 from 2 1", "both know that 4 is committed");

@@ -150,3 +150,21 @@ fn the_changes_of_status_and_leadership_continue_after_a_skip() {
     server.stop().unwrap();
     assert_eq!(watcher.join().unwrap().to_string(), "n1 stopped on request");
 }
+
+#[test]
+fn a_new_server_with_a_corrected_program_does_not_apply_a_skipped_command() {
+    let site = Site::new();
+    let servers = site.start_all([BUGGY; 3]);
+    let start_group = |server: &Server<List>, state| {
+        let group = server.group("list").configure(|config| config.node.compact_after_bytes = usize::MAX);
+        group.start(state).unwrap().with_timeout(PATIENCE)
+    };
+    let groups = servers.each_ref().map(|server| start_group(server, BUGGY));
+    site.skip(None, poison(&servers[0])).unwrap();
+    site.skip(Some("list"), poison(&groups[0])).unwrap();
+
+    let fourth = site.builder(3).learner().start(FIXED).unwrap().with_timeout(PATIENCE);
+    let group = start_group(&fourth, FIXED);
+    wait_until("it has a replica of the group", || group.status().is_some());
+    assert_eq!([numbers(&fourth), numbers(&group)], [[1, 2], [1, 2]]);
+}

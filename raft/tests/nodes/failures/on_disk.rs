@@ -120,3 +120,39 @@ fn an_error_of_a_command_or_of_its_commit_names_the_index_and_can_be_skipped() {
 fn commands_before_the_failure_in_the_same_transaction_are_applied_again() {
     rows_survive::<true>(&[(POISON, "an unlucky number"), (DUPLICATE, "UNIQUE constraint failed")]);
 }
+
+#[test]
+fn a_group_that_has_failed_without_its_log_keeps_no_other_group_from_a_new_voter() {
+    let site = Site::new();
+    let start_group = |server: &Server<List>| {
+        let group = server
+            .group("rows")
+            .configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (1, 0));
+        group.start(OnDisk::new(Table::<false>::open)).unwrap().with_timeout(PATIENCE)
+    };
+    let [first, second, third] = site.start_all([BUGGY; 3]);
+    let groups = [&first, &second, &third].map(start_group);
+    wait_until("the logs are compacted", || {
+        groups[0].call(Command::Push(1)).unwrap();
+        groups.iter().all(|group| group.status().unwrap().counters.snapshots_made > 0)
+    });
+    groups[0].call(Command::Push(POISON)).unwrap_err();
+    let index = groups.iter().map(|group| failure_of(group).index).max().unwrap();
+
+    drop(third);
+    let fourth = site.start(3, BUGGY);
+    let _waiting = start_group(&fourth);
+    drop(first.remove(&site.addresses[2]));
+    wait_until("the main group has its new voter", || {
+        let voters = fourth.status().core.membership.voters;
+        !voters.is_joint() && voters.nodes().count() == 3 && voters.contains(fourth.status().core.id)
+    });
+    wait_until("the status names the group that waits", || {
+        let mut conditions = [&first, &second].into_iter().flat_map(|server| server.report().conditions);
+        conditions.any(|it| it.name == "membership_delayed" && it.message.contains("the group rows"))
+    });
+    // The skip waits neither for the lost replica nor for the one that has no state.
+    site.skip(Some("rows"), index).unwrap();
+    drop(second);
+    assert_eq!(fourth.call(Command::Push(1)), Ok(1));
+}
