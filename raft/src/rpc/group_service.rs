@@ -17,6 +17,7 @@ use super::{
     admission::{Permit, RequestKind, Throttle},
     requests::Serving,
 };
+use crate::consensus::LogIndex;
 use crate::{
     client::Forwarder,
     cluster::Cluster,
@@ -37,7 +38,8 @@ use crate::{
 pub(super) const HEAD_BYTES: usize = 64;
 
 /// A read is refused if the state machine has not begun it after this time, so that the client can try another server.
-/// This one may be cut off, or its state machine may hang. A read that has begun has no timeout.
+/// This one may be cut off, or its state machine may hang. A read that has begun has no timeout. On the leader, the time
+/// in which the commands before the read are being applied does not count.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A read that needs a leader is refused after this time already if the replica knows none. So the reads leave a leader that
@@ -167,17 +169,12 @@ impl PendingRead {
             let permit = own.upgrade().filter(|permit| permit.begin_read() && is_due(permit));
             permit.map_or(Vec::new(), |permit| evaluate(&reads, state, &permit, max_bytes))
         };
-        let needs_leader = matches!(self.options.consistency, Consistency::Linearizable | Consistency::Lease);
-        let is_late = |waited| {
-            waited >= READ_START_TIMEOUT
-                || (waited >= NO_LEADER_TIMEOUT
-                    && needs_leader
-                    && replica.node.status().core.leader.is_none())
-        };
+        let mut deadline = ReadDeadline::new(replica, self.options.consistency);
         // This needs no timer, because the connection polls its requests in each tick.
-        let cancelled = poll_fn(|_| {
-            if is_late(begun.elapsed()) && permit.cancel() { Poll::Ready(()) } else { Poll::Pending }
-        });
+        let cancelled =
+            poll_fn(
+                |_| if deadline.has_passed() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending },
+            );
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
             Some(refused) => return Serving::Ready(cluster.response_of(refused, |_| Response::Unknown)),
@@ -206,6 +203,38 @@ impl PendingRead {
 
     fn answer(&self, results: Vec<ReadResult>) -> Serving {
         Serving::Ready(Response::Read { results, index: self.service.replica.node.last_applied().0 })
+    }
+}
+
+/// Decides when a read that has not begun is refused.
+struct ReadDeadline<'a> {
+    replica: &'a Replica,
+    needs_leader: bool,
+    begun: Instant,
+    /// When the timeout begins, and the last entry that the replica had applied then.
+    progress: (Instant, LogIndex),
+    /// The commit index soon after the read has arrived. The read waits for these entries.
+    backlog: Option<LogIndex>,
+}
+
+impl<'a> ReadDeadline<'a> {
+    fn new(replica: &'a Replica, consistency: Consistency) -> Self {
+        let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
+        let begun = Instant::now();
+        Self { replica, needs_leader, begun, progress: (begun, LogIndex::ZERO), backlog: None }
+    }
+
+    fn has_passed(&mut self) -> bool {
+        if self.needs_leader && self.begun.elapsed() >= NO_LEADER_TIMEOUT {
+            let (core, applied) = (self.replica.node.status().core, self.replica.node.last_applied());
+            let Some(leader) = core.leader else { return true };
+            // Expensive commands are as slow on every other server. If the leader gave up too, no read would ever be answered.
+            let backlog = *self.backlog.get_or_insert(core.hard_state.commit);
+            if leader == core.id && self.progress.1 < applied.min(backlog) {
+                self.progress = (Instant::now(), applied);
+            }
+        }
+        self.progress.0.elapsed() >= READ_START_TIMEOUT
     }
 }
 

@@ -100,3 +100,29 @@ fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
         assert!(waits.iter().all(|wait| *wait <= limit), "idle for {idle:?}: {waits:?}");
     }
 }
+
+/// The commands in the window take five seconds, which is longer than a read waits for a state machine that hangs.
+#[test]
+fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
+    let outcome = os::run(Config::new(1), |os| {
+        machine(&os, 1).start_process("server").spawn("main", || {
+            let builder = Server::open("/data").listen(ADDRESSES[0]).insecure().logger(discard());
+            builder
+                .configure(|config| config.disk.segment_bytes = 64 << 10)
+                .start(Slow::default())
+                .unwrap()
+                .wait()
+        });
+        let modest = Client::<Slow>::builder([ADDRESSES[0]]).timeout(15 * SECOND).connect();
+        modest.call(0).unwrap();
+        let connect = |_| RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        let (mut greedy, expensive) =
+            (Vec::from_iter((0..8).map(connect)), quorate::typed::encode(&20_u64).unwrap());
+        for greedy in &mut greedy {
+            greedy.send_load(GroupId::MAIN, Load::Command, &expensive, 1_024).unwrap();
+        }
+        sleep(SECOND);
+        modest.query(0).unwrap();
+    });
+    assert_eq!(outcome.result, Ok(()));
+}

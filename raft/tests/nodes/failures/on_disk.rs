@@ -125,16 +125,17 @@ fn commands_before_the_failure_in_the_same_transaction_are_applied_again() {
 fn a_group_that_has_failed_without_its_log_keeps_no_other_group_from_a_new_voter() {
     let site = Site::new();
     let start_group = |server: &Server<List>| {
-        let group = server
-            .group("rows")
-            .configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (1, 0));
+        let group = server.group("rows").configure(|config| {
+            (config.node.compact_after_bytes, config.node.keep_entries) = (1, 0);
+            config.raft.max_log_bytes_in_memory = 0;
+        });
         group.start(OnDisk::new(Table::<false>::open)).unwrap().with_timeout(PATIENCE)
     };
     let [first, second, third] = site.start_all([BUGGY; 3]);
     let groups = [&first, &second, &third].map(start_group);
     wait_until("the logs are compacted", || {
         groups[0].call(Command::Push(1)).unwrap();
-        groups.iter().all(|group| group.status().unwrap().counters.snapshots_made > 0)
+        groups.iter().all(|group| group.status().unwrap().counters.snapshots_made > 3)
     });
     groups[0].call(Command::Push(POISON)).unwrap_err();
     let index = groups.iter().map(|group| failure_of(group).index).max().unwrap();

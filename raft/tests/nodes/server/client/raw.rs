@@ -174,11 +174,12 @@ fn a_client_that_sends_no_more_is_answered_to_the_end() {
     }
     let mut connection = connect(&address);
     // The state is larger than the buffers of the socket, so the server has to wait until the client reads.
-    let states = request(0, &READ_STATE).repeat(3);
+    // A second read behind it might be refused as busy.
+    let states = request(0, &READ_STATE);
     connection.write_all(&[request_to_add("a").repeat(100), states].concat()).unwrap();
     connection.shutdown(Shutdown::Write).unwrap();
     let (added, states): (Vec<_>, Vec<_>) =
-        (0..103).map(|_| answer(&mut connection).unwrap()).partition(|answer| answer[1] == APPLIED);
+        (0..101).map(|_| answer(&mut connection).unwrap()).partition(|answer| answer[1] == APPLIED);
     assert!(added.iter().map(|added| added[added.len() - 1]).eq(1..=100));
     assert!(states.iter().all(|state| state[1] == READ && state.len() > 8 << 20));
     assert_eq!(connection.read(&mut [0]).unwrap(), 0, "then the server closes the connection");
