@@ -11,7 +11,6 @@ use crate::{
 pub(crate) fn skip(
     admin: &Admin,
     (group, index): (Option<&str>, u64),
-
     choice: Confirmation,
     waiting: &Spinner,
     output: &mut Output,

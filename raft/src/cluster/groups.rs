@@ -5,7 +5,9 @@
 
 use std::{any::type_name, sync::Arc, time::Duration};
 
-use super::Cluster;
+use slog::error;
+
+use super::{Cluster, PAUSE, RESPONSE_TIMEOUT};
 use crate::{
     client::OperationError,
     consensus::{NodeId, StorageError},
@@ -178,9 +180,28 @@ impl Cluster {
     /// Stops the group's replica, calls `meanwhile`, and starts it again. Returns `None` if it is not running, or does not start.
     pub(super) fn restart_replica<T>(&self, group: GroupId, meanwhile: impl FnOnce() -> T) -> Option<T> {
         let restarted = self.slot(group)?.restart(&self.context, meanwhile);
-        // If it has not started, the reconciler tries again, and says why.
-        self.context.metadata.mark_changed(group);
-        restarted.ok().flatten()
+        restarted.unwrap_or_else(|reason| {
+            error!(
+                self.context.logger,
+                "the replica of {} cannot be restarted, and has {reason}",
+                self.describe(group)
+            );
+            if group == GroupId::MAIN {
+                self.fail(&reason);
+            }
+            // The reconciler tries again if that may help.
+            self.context.metadata.mark_changed(group);
+            None
+        })
+    }
+
+    /// Waits a moment for the restarts that the end of the server has interrupted.
+    pub(crate) fn await_restarts(&self) {
+        let (slots, begin): (Vec<_>, _) =
+            (self.slots.read().values().cloned().collect(), env::Instant::now());
+        while slots.iter().any(|slot| slot.is_restarting()) && begin.elapsed() < RESPONSE_TIMEOUT {
+            env::thread::sleep(PAUSE.0);
+        }
     }
 
     /// Deletes the data of the replicas that have left this server. The metadata must be current.

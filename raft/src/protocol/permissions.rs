@@ -87,7 +87,6 @@ fn of_payload(command: &[u8]) -> Option<Role> {
         // A command for the user's state.
         None => Some(Client),
         Some(SystemCommand::BeginEpoch(_)) => Some(Admin),
-
         // A server proposes these only to its own node, after it has checked that they are safe.
         Some(SystemCommand::BeginVersion(_) | SystemCommand::Digest(_) | SystemCommand::Skipped) => None,
     }

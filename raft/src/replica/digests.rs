@@ -202,7 +202,6 @@ impl Digests {
         }
         let begin = Instant::now();
         let (view, viewing, digests) = (state.view(), begin.elapsed(), Arc::clone(self));
-
         {
             let mut state = self.state.lock();
             state.due.remove(&group);

@@ -39,7 +39,8 @@
 //! learns of that.
 //!
 //! A database must keep nothing of a commit that returns an error. Otherwise its replica promises although it has the command,
-//! and only a comparison of the digests finds that.
+//! and only a comparison of the digests finds that. The same goes for a directory that is replaced by a copy from before a skip, and
+//! started with a corrected program: its replica of the main group has neither the promise nor the list.
 
 use std::{
     any::Any,

@@ -109,7 +109,6 @@ impl MetadataCache {
             own: admission.node(),
             metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
             changed: Mutex::default(),
-
             is_current: AtomicBool::new(false),
             stored: admission.addresses.clone(),
             awaited: Mutex::new(awaited.clone()),

@@ -2,6 +2,7 @@
 
 use std::{
     any::TypeId,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, OnceLock},
 };
 
@@ -14,10 +15,13 @@ use super::{
 };
 use crate::{
     consensus::{Membership, Storage as _, StorageWriter as _},
-    env::sync::{Mutex, RwLock},
+    env::{
+        self,
+        sync::{Mutex, RwLock},
+    },
     error::ProgramTooOld,
     group::{GroupId, METADATA_NAME},
-    runtime::{Node, RefusalReason, StartError, StopReason},
+    runtime::{Node, Part, RefusalReason, StartError, StopReason},
     state_machine::StateError,
     storage::OpenError,
     typed::{DatabaseError, Place, State, UserState},
@@ -84,6 +88,8 @@ impl ReplicaSlot {
     pub(crate) fn of_metadata(context: &ServerContext, config: &GroupConfig) -> Self {
         let (cache, mut config) = (Arc::clone(&context.metadata), config.for_named_group());
         config.node.overrides.syncs_commit_index = true;
+        // This group is nearly always idle, and never quiesces.
+        config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
         Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
     }
@@ -191,24 +197,43 @@ impl ReplicaSlot {
 
     /// Stops the replica, calls `meanwhile`, and starts it again. It does not vote until then. Returns `None` if it is not
     /// running.
+    ///
+    /// # Errors
+    /// If it does not start again. After a panic, or if its state hangs, it never does in this process.
     pub(crate) fn restart<T>(
         &self,
         context: &ServerContext,
         meanwhile: impl FnOnce() -> T,
-    ) -> Result<Option<T>, StartReplicaError> {
+    ) -> Result<Option<T>, StopReason> {
         debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
         let mut runner = self.runner.lock();
         if runner.node.is_none() {
             return Ok(None);
         }
+        let give_up = |reason| {
+            self.end.get_or_init(|| RefusalReason::Stopped);
+            Err(reason)
+        };
+        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, context, true) {
+            // The old state may still write to its directory.
+            return give_up(hung);
+        }
         runner.is_restarting = true;
-        // A node that hangs keeps its log open, so the start fails then.
-        let _reason = self.stop(&mut runner, context, true);
         // The server must be able to stop meanwhile.
         drop(runner);
         let result = meanwhile();
         self.runner.lock().is_restarting = false;
-        self.reconcile(context).map(|()| Some(result))
+        match catch_unwind(AssertUnwindSafe(|| self.reconcile(context))) {
+            Ok(Ok(())) => Ok(Some(result)),
+            Ok(Err(StartReplicaError::Node(error))) => Err(error.into()),
+            Ok(Err(error)) => Err(StateError::new(error).into()),
+            Err(payload) => give_up(StopReason::panicked(Part::StateMachine, &*payload)),
+        }
+    }
+
+    /// Returns whether a [restart](Self::restart) is in progress, which may still use the server's directory.
+    pub(crate) fn is_restarting(&self) -> bool {
+        self.runner.lock().is_restarting
     }
 
     /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
@@ -271,7 +296,8 @@ impl ReplicaSlot {
         if let Some(limits) = options.overrides.session_limits {
             machine.sessions.set_limits(limits);
         }
-        (raft.id, raft.seed) = (spec.node, context.seed ^ u64::from(group.0).rotate_left(32));
+        // The ids of forwarded commands and of reads come from the seed, so a replica that is restarted needs a new one.
+        (raft.id, raft.seed) = (spec.node, env::random_u64());
         // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
         raft.forward_proposals = true;
         // The status of the main group is that of the server, so it must notice at once when a member is silent.

@@ -177,7 +177,7 @@ pub enum Part {
 }
 
 impl StopReason {
-    pub(super) fn panicked(part: Part, payload: &(dyn Any + Send)) -> Self {
+    pub(crate) fn panicked(part: Part, payload: &(dyn Any + Send)) -> Self {
         Self::Panicked { part, message: panic_message(payload).into() }
     }
 
@@ -201,7 +201,7 @@ impl From<ReadyError> for StopReason {
     }
 }
 
-/// A state machine that is reloaded can fail as it can at the start.
+/// A replica that is restarted can fail as it can at its first start.
 impl From<StartError> for StopReason {
     #[expect(
         clippy::wildcard_enum_match_arm,

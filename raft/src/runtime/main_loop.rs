@@ -282,7 +282,6 @@ impl Driver {
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
-
         self.proposals.check_pause(&self.raw, self.context.now());
         Ok(has_news)
     }

@@ -74,6 +74,7 @@ impl Threads {
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
         self.cluster.pool.close();
+        self.cluster.await_restarts();
         self.repairs.iter_mut().for_each(RepairThread::stop);
         logging::flush();
         stopped
@@ -188,7 +189,7 @@ impl Admitted {
         repairer: &mut Repairer,
     ) -> Result<Arc<Replica>, ServerError> {
         loop {
-            self.repair(context, repairer)?;
+            self.repair(context, slot.group, repairer)?;
             slot.reconcile(context).map_err(|error| match error {
                 StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
                 StartReplicaError::Log(error) => error.into(),

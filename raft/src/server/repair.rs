@@ -35,10 +35,16 @@ impl Inbox for Discard {
 }
 
 impl Admitted {
-    /// Returns when neither the metadata nor the main group are damaged. Meanwhile the other servers can read this one's log.
-    pub(super) fn repair(&self, context: &ServerContext, repairer: &mut Repairer) -> Result<(), ServerError> {
+    /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other servers can read this one's log.
+    pub(super) fn repair(
+        &self,
+        context: &ServerContext,
+        group: GroupId,
+        repairer: &mut Repairer,
+    ) -> Result<(), ServerError> {
         let Some(log) = context.resources().map(|resources| resources.log) else { return Ok(()) };
-        let mut groups = vec![GroupId::METADATA, GroupId::MAIN];
+        let mut groups = vec![GroupId::METADATA, group];
+        groups.dedup();
         groups.retain(|group| log.is_damaged(*group));
         if groups.is_empty() {
             return Ok(());

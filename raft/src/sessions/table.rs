@@ -274,7 +274,6 @@ impl SessionTable {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
         let old = state.responses.remove(&sequence);
         old.iter().for_each(|old| self.sizes.remove(id, sequence, old));
-
         self.sizes.add(id, sequence, &response);
         state.responses.insert(sequence, response);
         old.is_none()

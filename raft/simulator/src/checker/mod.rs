@@ -111,7 +111,10 @@ impl Group {
             || (now.term == before.term && before.vote.is_none_or(|vote| now.vote == Some(vote)));
         // A write that was in progress may have replaced entries.
         let mut ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
-        ensure(has_vote && ends.any(|last| self.may_hold(node.last, last)), RECOVERY, || {
+        // The repair of a torn write may have stored a committed snapshot of a later term, which replaces entries as one from the leader does.
+        let is_replaced =
+            node.last.term > durable.last.term && node.last.index <= now.commit.min(self.commit);
+        ensure(has_vote && (is_replaced || ends.any(|last| self.may_hold(node.last, last))), RECOVERY, || {
             format!("it starts with {node:?}, but {durable:?} was durable")
         })
     }

@@ -158,7 +158,6 @@ impl Contents {
         match *command {
             Command::Poison(number, Bug::Timer) => self.broken_timer = Some(number),
             Command::Costly(..) => return self.query(command).unwrap_or_default(),
-
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
                 let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());

@@ -88,7 +88,6 @@ pub(super) struct Status {
     pub(super) differences: Vec<Comparison>,
     /// The failures of replicas that planted bugs have caused, by their groups.
     pub(super) failures: BTreeMap<usize, Arc<Failure>>,
-
     /// The incarnation of each group that the program has started.
     pub(super) started: BTreeMap<usize, u64>,
 }
@@ -280,7 +279,6 @@ impl Program {
                 sessions: status.session_usage,
                 differences: self.server.differences(),
                 failures,
-
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
             check_alarms(context, &status.differences);

@@ -140,6 +140,22 @@ fn a_new_group_begins_with_the_version_of_its_servers_even_if_one_is_down() {
     });
 }
 
+/// The leader drops a forwarded command whose id it has seen before.
+#[test]
+fn a_follower_forwards_commands_again_after_its_replica_was_restarted() {
+    with_cluster(|_, _, servers| {
+        let at = servers
+            .iter()
+            .position(|server| server.run(|it| it.status().core.leader != Some(it.status().core.id)))
+            .unwrap();
+        let call = |server: &Server<State>| (0..50).try_for_each(|_| server.call(Command::Version).map(drop));
+        servers[at].run(call).unwrap();
+        let admin = Admin::builder(ADDRESSES).connect();
+        admin.rebuild(None, ADDRESSES[at], ADDRESSES[(at + 1) % 3]).wait(60 * SECOND).unwrap();
+        servers[at].run(call).unwrap();
+    });
+}
+
 #[test]
 fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
     const LEASE: Duration = Duration::from_secs(15);

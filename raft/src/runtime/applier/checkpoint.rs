@@ -60,7 +60,6 @@ pub(crate) fn recover_checkpoint(
     if !state_machine.is_durable() {
         return Ok(contains);
     }
-
     state_machine.sync()?;
     Ok(last)
 }

@@ -105,7 +105,6 @@ pub(crate) struct Applier<S: Machine> {
     applying: Option<LogIndex>,
     /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
     contains: EntryId,
-
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,

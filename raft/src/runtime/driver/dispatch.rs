@@ -34,7 +34,7 @@ pub(crate) struct Dispatch {
     pub(crate) applied: LogIndex,
     /// Why the applier is [halted](crate::runtime::applier::machine), if it is.
     pub(super) failure: Option<Arc<Failure>>,
-
+    /// What the sessions use, as of the same report.
     pub(super) session_usage: Option<SessionUsage>,
     /// Whether the state machine [stores its state itself](Machine::is_durable).
     pub(super) is_durable: bool,

@@ -103,7 +103,6 @@ impl Driver {
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
         let applier = Applier::new(state_machine, contains);
         applier.activity.on_applied(index);
-
         let driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),

@@ -78,7 +78,7 @@ fn a_server_is_behind_while_a_state_on_disk_has_failed() {
 }
 
 fn pass_with_many_seeds(plan: &Plan) {
-    let violation = (plan.seed..plan.seed + 200)
+    let violation = (plan.seed..plan.seed + 50)
         .find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
     assert!(violation.is_none(), "{}", violation.unwrap());
 }

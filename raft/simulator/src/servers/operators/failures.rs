@@ -122,7 +122,6 @@ pub(in crate::servers) struct FailureOperator {
     task: Option<(AdminTask<()>, Option<u64>)>,
     /// The earliest time for the next operation. The servers have published the effects of the last one by then.
     due: Duration,
-
     /// For a command, the host that loses its power during the first skip, and how long after its beginning.
     interruptions: BTreeMap<u64, (usize, Duration)>,
     /// The time of the next such power failure, the host, the command, and the downtime.

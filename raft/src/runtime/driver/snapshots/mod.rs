@@ -5,7 +5,6 @@
 
 pub(crate) mod cancellation;
 pub(crate) mod compaction;
-
 pub(crate) mod streaming;
 
 use std::{
