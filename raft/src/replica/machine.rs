@@ -109,7 +109,7 @@ impl ReplicaMachine {
         let (index, bytes) = (entry.id.index, entry.data());
         self.journal.iter_mut().for_each(|journal| journal.is_uncommitted = true);
         let (command, timestamp) = match SessionCommand::decode_with_timestamp(bytes) {
-            _ if entry.kind() != EntryKind::Normal => return self.begin_group().map(|()| None),
+            _ if entry.kind() != EntryKind::Normal => return self.begin_group(entry.id).map(|()| None),
             Ok(decoded) => decoded,
             // Servers with a newer release apply the command. If this one ignored it, its state would differ from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
@@ -158,9 +158,11 @@ impl ReplicaMachine {
     }
 
     /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees version 1.
-    fn begin_group(&mut self) -> Result<(), DatabaseError> {
+    fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
         if self.state.system.migrated < self.state.system.version {
             self.state.catch_up()?;
+            // A recovered log begins with the initial state at this entry, which must not replace the record of the migration.
+            self.applied = first;
             self.commit()?;
         }
         Ok(())

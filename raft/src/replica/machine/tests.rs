@@ -63,6 +63,11 @@ impl ReplicaMachine {
         self.apply(&Entry::command(EntryId::new(1, self.applied.index.0 + 1), command))
     }
 
+    /// Puts the state one version behind, as in a group that begins with a later version than 1.
+    pub(crate) fn require_migration(&mut self) {
+        self.state.system.migrated -= 1;
+    }
+
     pub(crate) fn view<V: 'static>(&self) -> V {
         let (sender, receiver) = mpsc::channel();
         self.query(ReplicaQuery(Box::new(move |state, _| sender.send(state.view()).unwrap())));

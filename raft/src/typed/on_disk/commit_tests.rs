@@ -234,3 +234,18 @@ fn the_metadata_of_a_commit_do_not_grow_with_the_table_of_sessions() {
     let per_command = *written.lock() / COMMANDS;
     assert!(per_command < 300, "{per_command} bytes for each command");
 }
+
+#[test]
+fn the_migration_at_the_first_entry_is_committed_with_that_entry() {
+    let (host, last) = (Host::new(), Arc::new(Mutex::new(Committed::default())));
+    let kept = Arc::clone(&last);
+    let on_commit: Arc<OnCommit> = Arc::new(move |commit, _| *kept.lock() = commit.clone());
+    let mut machine = recovered::<false>(&host, Committed::default(), Arc::clone(&on_commit)).0;
+    machine.require_migration();
+    let first = EntryId::new(1, 1);
+    let job =
+        ApplyJob::Apply { entries: vec![vec![Entry::noop(first)].try_into().unwrap()], waiters: Vec::new() };
+    Applier::new(machine, EntryId::default()).run_all([job]).unwrap();
+    let commit = last.lock().clone();
+    assert_eq!(recovered::<false>(&host, commit, on_commit).1, first);
+}
