@@ -127,7 +127,9 @@ fn a_running_replica_gets_past_a_damaged_entry_that_the_others_have_compacted() 
         assert!(two.stop_reason().is_none(), "{:?}", two.stop_reason());
         two.report().conditions.iter().any(|it| it.name == "data_repaired")
     });
-    assert_eq!((two.call(long(20)).unwrap(), voters(&two)), (21, 4));
+    assert_eq!(two.call(long(20)).unwrap(), 21);
+    // Until its replica runs again, the server passes commands to the others.
+    wait_until("the replica has the membership of the other one", || voters(&two) == 4);
     drop((one, two));
     let _one = start(0, Gated::default());
     assert_eq!(start(1, Gated::default()).read(|state| state.count).unwrap(), 21);
