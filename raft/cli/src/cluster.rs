@@ -5,22 +5,12 @@ use quorate::{
     runtime::{MemberReport, Severity},
     server::ServerReport,
 };
-use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::terminal::table::or_unknown;
 
 /// The answers of all servers of a cluster.
 pub(crate) struct Cluster(pub(crate) Vec<ServerStatus>);
-
-/// A server as JSON.
-#[derive(Serialize)]
-pub(crate) struct ServerJson<'a> {
-    node: Option<u64>,
-    address: &'a str,
-    report: Option<&'a ServerReport>,
-    /// Why there is no report.
-    trouble: Option<&'a str>,
-}
 
 impl Cluster {
     pub(crate) fn reports(&self) -> impl Iterator<Item = &ServerReport> {
@@ -92,16 +82,13 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn json(&self) -> Vec<ServerJson<'_>> {
-        self.0
-            .iter()
-            .map(|server| ServerJson {
-                node: server.node,
-                address: &server.address,
-                report: server.report.as_ref().ok(),
-                trouble: server.report.as_ref().err().map(String::as_str),
-            })
-            .collect()
+    /// Returns the servers as JSON. `trouble` says why there is no report.
+    pub(crate) fn json(&self) -> Value {
+        let to_json = |server: &ServerStatus| {
+            let (report, trouble) = (server.report.as_ref().ok(), server.report.as_ref().err());
+            json!({ "node": server.node, "address": server.address, "report": report, "trouble": trouble })
+        };
+        self.0.iter().map(to_json).collect()
     }
 }
 

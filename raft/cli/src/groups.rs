@@ -5,18 +5,18 @@ use quorate::client::Admin;
 use crate::{
     failure::Failure,
     terminal::{
-        output::Output,
+        output,
         table::{Table, number, or_unknown},
     },
 };
 
-pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
     let groups = admin.groups()?;
     if json {
-        return output.json(&groups);
+        return output::json(&groups);
     }
     if groups.is_empty() {
-        return output.line("the servers have no groups in addition to their own state");
+        return output::line("the servers have no groups in addition to their own state");
     }
     let mut table = Table::new(["group", "name", "leader", ">applied", "replicas on", "state"]);
     for group in &groups {
@@ -29,5 +29,5 @@ pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), 
             if group.is_moving { "moving".to_owned() } else { String::new() },
         ]);
     }
-    output.line(table)
+    output::line(table)
 }

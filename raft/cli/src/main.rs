@@ -27,12 +27,11 @@ use clap::{CommandFactory as _, Parser as _};
 use self::{
     failure::Failure,
     options::{Command, CommandLine},
-    terminal::output::Output,
+    terminal::output,
 };
 
 fn main() -> ExitCode {
-    let end = run(CommandLine::parse().command, &mut Output::new());
-    match end {
+    match run(CommandLine::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(text) = failure.text() {
@@ -43,62 +42,55 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command, output: &mut Output) -> Result<(), Failure> {
+fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Status { connection, json } => status::run(&connection.admin()?, json, output),
+        Command::Status { connection, json } => status::run(&connection.admin()?, json),
         Command::Members { connection, group, json } => {
-            members::run(&connection.admin()?, group.as_deref(), json, output)
+            members::run(&connection.admin()?, group.as_deref(), json)
         }
-        Command::Groups { connection, json } => groups::run(&connection.admin()?, json, output),
+        Command::Groups { connection, json } => groups::run(&connection.admin()?, json),
         Command::Promote { connection, server, waiting } => {
-            operations::promote(&connection.admin()?, &server, &waiting, output)
+            operations::promote(&connection.admin()?, &server, &waiting)
         }
         Command::Demote { connection, server, waiting } => {
-            operations::demote(&connection.admin()?, &server, &waiting, output)
+            operations::demote(&connection.admin()?, &server, &waiting)
         }
         Command::Remove { connection, server, choice, waiting } => {
-            operations::remove(&connection.admin()?, &server, &choice, &waiting, output)
+            operations::remove(&connection.admin()?, &server, &choice, &waiting)
         }
         Command::Replace { connection, old, new, group, choice, waiting } => match group {
-            Some(group) => {
-                operations::move_replica(&connection.admin()?, &group, &old, &new, &waiting, output)
-            }
-            None => operations::replace(&connection.admin()?, &old, &new, &choice, &waiting, output),
+            Some(group) => operations::move_replica(&connection.admin()?, &group, &old, &new, &waiting),
+            None => operations::replace(&connection.admin()?, &old, &new, &choice, &waiting),
         },
         Command::Transfer { connection, server, group, waiting } => {
-            operations::transfer(&connection.admin()?, &server, group.as_deref(), &waiting, output)
+            operations::transfer(&connection.admin()?, &server, group.as_deref(), &waiting)
         }
         Command::BalanceLeaders { connection, waiting } => {
-            operations::balance_leaders(&connection.admin()?, &waiting, output)
+            operations::balance_leaders(&connection.admin()?, &waiting)
         }
         Command::Verify { connection, group, json } => {
-            verify::run(&connection.admin()?, group.as_deref(), json, output)
+            verify::run(&connection.admin()?, group.as_deref(), json)
         }
-        Command::Rebuild { connection, server, from, group, choice, waiting } => verify::rebuild(
-            &connection.admin()?,
-            group.as_deref(),
-            [&server, &from],
-            &choice,
-            &waiting,
-            output,
-        ),
+        Command::Rebuild { connection, server, from, group, choice, waiting } => {
+            verify::rebuild(&connection.admin()?, group.as_deref(), [&server, &from], &choice, &waiting)
+        }
         Command::Skip { connection, index, group, choice, waiting } => {
-            skip::skip(&connection.admin()?, (group.as_deref(), index), choice, &waiting, output)
+            skip::skip(&connection.admin()?, (group.as_deref(), index), choice, &waiting)
         }
-        Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json, output),
-        Command::Inspect { path, json } => inspect::run(&path, json, output),
+        Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json),
+        Command::Inspect { path, json } => inspect::run(&path, json),
         Command::Backup { connection, file, waiting } => {
-            backup::back_up(&connection.admin()?, &file, &waiting, output)
+            backup::back_up(&connection.admin()?, &file, &waiting)
         }
-        Command::Restore { file, directory } => backup::restore(&file, &directory, output),
+        Command::Restore { file, directory } => backup::restore(&file, &directory),
         Command::Recover { survivors, into, accept_loss, choice } => {
-            recover::run(&survivors, into.as_deref(), accept_loss, choice, output)
+            recover::run(&survivors, into.as_deref(), accept_loss, choice)
         }
-        Command::Secret(command) => secret::run(command, output),
+        Command::Secret(command) => secret::run(command),
         Command::Completions { shell } => {
             let mut completions = Vec::new();
             clap_complete::generate(shell, &mut CommandLine::command(), "quorate", &mut completions);
-            output.bytes(&completions)
+            output::bytes(&completions)
         }
     }
 }

@@ -6,22 +6,17 @@ use crate::{
     cluster::Cluster,
     failure::Failure,
     terminal::{
-        output::Output,
+        output,
         table::{Table, number, or_unknown},
     },
 };
 
-pub(crate) fn run(
-    admin: &Admin,
-    group: Option<&str>,
-    json: bool,
-    output: &mut Output,
-) -> Result<(), Failure> {
+pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), Failure> {
     let members = match group {
         Some(group) => admin.group(group)?.members,
         None => Cluster(admin.reports()?).members().to_vec(),
     };
-    if json { output.json(&members) } else { output.line(table(&members)) }
+    if json { output::json(&members) } else { output::line(table(&members)) }
 }
 
 fn table(members: &[MemberReport]) -> Table {

@@ -7,7 +7,7 @@ use quorate::recovery::{Plan, inspect};
 
 use crate::{
     failure::Failure,
-    terminal::{confirm::Confirmation, output::Output, progress},
+    terminal::{confirm::Confirmation, output, progress},
 };
 
 const WARNING: &str = "\n\
@@ -23,19 +23,19 @@ pub(crate) fn run(
     into: Option<&Path>,
     accept_loss: bool,
     choice: Confirmation,
-    output: &mut Output,
 ) -> Result<(), Failure> {
     let reports = survivors.iter().map(inspect).collect::<Result<Vec<_>, _>>().map_err(Failure::of)?;
-    reports.iter().try_for_each(|report| output.line(format_args!("{report}\n")))?;
+    reports.iter().try_for_each(|report| output::line(format_args!("{report}\n")))?;
     let plan = Plan::of(reports).map_err(Failure::of)?;
-    output.line(&plan)?;
+    output::line(&plan)?;
     if plan.has_loss() && !accept_loss {
-        output.line(LOSS)?;
+        output::line(LOSS)?;
         return Err(Failure::Wrong);
     }
     let Some(into) = into else {
-        return output
-            .line("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
+        return output::line(
+            "\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY",
+        );
     };
     choice.confirm(
         WARNING,
@@ -49,9 +49,10 @@ pub(crate) fn run(
     });
     bar.finish_and_clear();
     made.map_err(Failure::of)?;
-    output.line(next_steps(into))?;
-    output
-        .line("\nKeep the old directories until the new cluster works, but do not start a server with them.")
+    output::line(next_steps(into))?;
+    output::line(
+        "\nKeep the old directories until the new cluster works, but do not start a server with them.",
+    )
 }
 
 /// Returns instructions for the directory of a new cluster's first server.

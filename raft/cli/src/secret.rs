@@ -13,7 +13,7 @@ use clap::{
 };
 use quorate::transport::tcp::{Role, Secret};
 
-use crate::{failure::Failure, terminal::output::Output};
+use crate::{failure::Failure, terminal::output};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SecretCommand {
@@ -40,7 +40,7 @@ fn role() -> impl TypedValueParser<Value = Role> {
         .try_map(|name| Role::ALL.into_iter().find(|role| role.name() == name).ok_or("there is no such role"))
 }
 
-pub(crate) fn run(command: SecretCommand, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
     let (file, secret) = match command {
         SecretCommand::New { file } => (file, Secret::generate().map_err(Failure::of)?),
         SecretCommand::Derive { file, role, from } => {
@@ -55,7 +55,7 @@ pub(crate) fn run(command: SecretCommand, output: &mut Output) -> Result<(), Fai
             format!("cannot write {name}: {error}")
         })
     })?;
-    output.line(format_args!(
+    output::line(format_args!(
         "Wrote {name}. Copy it to each {} over a secure connection.",
         secret.role().name()
     ))

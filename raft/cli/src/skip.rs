@@ -5,7 +5,7 @@ use quorate::{client::Admin, runtime};
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    terminal::{confirm::Confirmation, output::Output, progress::Spinner},
+    terminal::{confirm::Confirmation, output, progress::Spinner},
 };
 
 pub(crate) fn skip(
@@ -13,7 +13,6 @@ pub(crate) fn skip(
     (group, index): (Option<&str>, u64),
     choice: Confirmation,
     waiting: &Spinner,
-    output: &mut Output,
 ) -> Result<(), Failure> {
     let cluster = Cluster(admin.reports()?);
     let mut failures = cluster.reports().flat_map(|report| &report.failures);
@@ -30,7 +29,7 @@ pub(crate) fn skip(
     choice.confirm(&format!("{consequences}\n{voided}"), "Skip it?")?;
 
     waiting.for_end_of(admin.skip(group, index), &format!("skipping {entry}"), || None)?;
-    output.line(format_args!("skipped {entry}. Check with `quorate status` that no later command fails"))
+    output::line(format_args!("skipped {entry}. Check with `quorate status` that no later command fails"))
 }
 
 /// Returns one line for each command at which a replica has failed.

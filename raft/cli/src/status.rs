@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::client::{Admin, Health, ServerStatus};
+use quorate::{
+    client::{Admin, Health, ServerStatus},
+    server::ServerReport,
+};
 use serde_json::json;
 
 use crate::{
@@ -10,12 +13,12 @@ use crate::{
     failure::Failure,
     skip::failed_commands,
     terminal::{
-        output::Output,
-        table::{Table, UNKNOWN, age, bytes, number, or_unknown},
+        output,
+        table::{Table, age, bytes, number, or_unknown},
     },
 };
 
-pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), Failure> {
+pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
     let cluster = Cluster(admin.reports()?);
     let health = Health::of(&cluster.0);
     let Health { problems, notices, .. } = &health;
@@ -24,20 +27,22 @@ pub(crate) fn run(admin: &Admin, json: bool, output: &mut Output) -> Result<(), 
         let mut status = json!(health);
         status["leader"] = json!(leader);
         status["summary"] = json!(health.to_string());
-        status["servers"] = json!(cluster.json());
-        output.json(&status)?;
+        status["servers"] = cluster.json();
+        output::json(&status)?;
     } else {
-        output.line(format_args!("{}\n{health}\n", cluster.headline()))?;
-        output.line(table(&cluster, &health))?;
+        output::line(format_args!("{}\n{health}\n", cluster.headline()))?;
+        output::line(table(&cluster, &health))?;
         if cluster.reports().any(|report| report.replicas_without_digest > 0) {
-            output.line("\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them")?;
+            output::line(
+                "\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them",
+            )?;
         }
         if !problems.is_empty() || !notices.is_empty() {
-            output.line("")?;
+            output::line("")?;
         }
-        problems.iter().try_for_each(|problem| output.line(format_args!("! {problem}")))?;
-        failed_commands(&cluster).iter().try_for_each(|command| output.line(format_args!("  {command}")))?;
-        notices.iter().try_for_each(|notice| output.line(format_args!("notice: {notice}")))?;
+        problems.iter().try_for_each(|problem| output::line(format_args!("! {problem}")))?;
+        failed_commands(&cluster).iter().try_for_each(|command| output::line(format_args!("  {command}")))?;
+        notices.iter().try_for_each(|notice| output::line(format_args!("notice: {notice}")))?;
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
 }
@@ -63,41 +68,21 @@ fn table(cluster: &Cluster, health: &Health) -> Table {
 }
 
 fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 11] {
-    let id = or_unknown(server.node.map(|node| format!("n{node}")));
-    let behind = or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number));
-    let state = cluster.state(server);
-    let unknown = || UNKNOWN.to_owned();
-    match &server.report {
-        Ok(report) => [
-            id,
-            report.address.clone(),
-            report.role.clone(),
-            number(report.applied),
-            behind,
-            bytes(report.disk.log_bytes),
-            bytes(report.disk.free_bytes),
-            age(Duration::from_millis(report.uptime_ms)),
-            report.library_version.clone(),
-            version(report.state_version, report.known_state_version),
-            state,
-        ],
-        Err(_) => {
-            let address = server.address.clone();
-            [
-                id,
-                address,
-                "no answer".to_owned(),
-                unknown(),
-                behind,
-                unknown(),
-                unknown(),
-                unknown(),
-                unknown(),
-                unknown(),
-                state,
-            ]
-        }
-    }
+    let report = server.report.as_ref().ok();
+    let reported = |cell: fn(&ServerReport) -> String| or_unknown(report.map(cell));
+    [
+        or_unknown(server.node.map(|node| format!("n{node}"))),
+        report.map_or(&server.address, |report| &report.address).clone(),
+        report.map_or("no answer", |report| report.role.as_str()).to_owned(),
+        reported(|report| number(report.applied)),
+        or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number)),
+        reported(|report| bytes(report.disk.log_bytes)),
+        reported(|report| bytes(report.disk.free_bytes)),
+        reported(|report| age(Duration::from_millis(report.uptime_ms))),
+        reported(|report| report.library_version.clone()),
+        reported(|report| version(report.state_version, report.known_state_version)),
+        cluster.state(server),
+    ]
 }
 
 /// Shows the active version of the state, and the latest one that the server's program supports if that is another.

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 /// Is shown for an unknown value.
-pub(crate) const UNKNOWN: &str = "-";
+const UNKNOWN: &str = "-";
 
 /// Rows of text below headings. If a heading begins with `>`, its column is aligned to the right.
 pub(crate) struct Table {
@@ -52,15 +52,7 @@ pub(crate) fn or_unknown(text: Option<impl ToString>) -> String {
 
 /// Formats a number with separators for thousands: `1,234,567`.
 pub(crate) fn number(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    indicatif::HumanCount(number).to_string()
 }
 
 /// Formats a number of bytes with about three digits: `67 MiB`.
