@@ -79,7 +79,7 @@ impl<T> ConnectionBuilder<T> {
     ///
     /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction across
     /// groups. A restored cluster may lack the earlier commands. Calls then fail with
-    /// [`OtherCluster`](crate::runtime::RefusalReason::OtherCluster), and the program can begin again with a new client.
+    /// [`OtherCluster`](crate::typed::CallError::OtherCluster), and the program can begin again with a new client.
     pub fn follow_restores(mut self, follows: bool) -> Self {
         self.follows_restores = follows;
         self

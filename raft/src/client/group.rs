@@ -182,7 +182,7 @@ impl<S: State> Group<S> {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match typed::encode_to_vec::<S::Command>(command.borrow()) {
+        match typed::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
             Ok(command) => self.write(command, decode),
             Err(error) => Pending::failed(error),
         }

@@ -30,7 +30,8 @@ pub use self::{
     pending::Pending,
 };
 pub(crate) use self::{
-    admin::{Comparer, Contact, Download},
+    admin::{Comparer, Contact},
+    connection::Download,
     connection::{ClusterPin, Connection, ConnectionPool, Forwarder, RpcError},
     operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
 };

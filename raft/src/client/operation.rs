@@ -160,7 +160,7 @@ pub(crate) fn spawn(
     let shared = Arc::clone(&obstacle);
     let run = move || completion.complete(Outcome::Applied(execute(&shared)));
     // If the thread cannot be started, the completion is dropped, and then the operation fails.
-    let _started = thread::Builder::new().name("quorate-operation".to_owned()).spawn(run);
+    let _started = thread::spawn("quorate-operation", run);
     Pending::new(Running { ticket, obstacle, end: None })
 }
 

@@ -2,7 +2,9 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
+use super::connection::RpcResult;
 use super::{connection::Router, route::cluster_refusal};
+use crate::typed::CallError;
 use crate::{
     env::sync::{Mutex, MutexGuard, unlocked},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Response, batch_len, is_batch_due},
@@ -11,7 +13,7 @@ use crate::{
 };
 
 /// The result of a read, and an index of the log after which the state contained no command.
-pub(super) type Served = (ReadResult, u64);
+pub(super) type Served = Result<(ReadResult, u64), CallError>;
 
 /// The queries that wait until a [batch is due](is_batch_due). Each gets one attempt.
 #[derive(Default)]
@@ -84,40 +86,41 @@ fn send(router: &Arc<Router>, mut queries: Vec<Query>, on_end: Box<dyn FnOnce(Ve
     };
     let reads = Batch(queries.iter().map(|query| query.read.clone()).collect());
     let sender = Arc::clone(router);
-    let on_response = move |outcome: Outcome<Response>| {
-        let outcome = outcome.and_then(|response| match response {
-            Response::Read { results, index } if !results.is_empty() => Outcome::Applied((results, index)),
-            Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),
-            Response::Unknown => Outcome::refused(RefusalReason::NoLeader, None),
-            _ => Outcome::Applied((vec![ReadResult::UnknownCommand], 0)),
+    let on_response = move |result: RpcResult| {
+        let result = result.and_then(|response| match response {
+            Response::Read { results, index } if !results.is_empty() => Ok((results, index)),
+            Response::Refused { reason, .. } => Err(cluster_refusal(reason)),
+            Response::Unknown => Err(CallError::UNDECIDED),
+            _ => Ok((vec![ReadResult::UnknownCommand], 0)),
         });
-        let outcomes: Vec<_> = match outcome {
-            Outcome::Applied((results, index)) => {
-                results.into_iter().map(|result| served(result, index)).collect()
-            }
+        let outcomes: Vec<_> = match result {
+            Ok((results, index)) => results.into_iter().map(|result| served(result, index)).collect(),
             // The messages of this cluster are smaller than a batch.
-            Outcome::NotAccepted(refusal)
-                if matches!(refusal.reason, RefusalReason::TooLarge { .. }) && queries.len() > 1 =>
+            Err(error)
+                if matches!(error.refusal_reason(), Some(RefusalReason::TooLarge { .. }))
+                    && queries.len() > 1 =>
             {
                 queries.drain(..).for_each(|query| send(&sender, vec![query], Box::new(drop)));
                 Vec::new()
             }
-            Outcome::NotAccepted(refusal) => vec![Outcome::NotAccepted(refusal); queries.len()],
-            Outcome::Unknown(reason) => vec![Outcome::Unknown(reason); queries.len()],
+            Err(error) => vec![Err(error); queries.len()],
         };
         let unanswered = queries.split_off(outcomes.len().min(queries.len()));
         // All tickets are filled before any thread is woken.
-        let callers: Vec<_> =
-            queries.into_iter().zip(outcomes).map(|(query, outcome)| query.caller.fill(outcome)).collect();
+        let callers: Vec<_> = queries
+            .into_iter()
+            .zip(outcomes)
+            .map(|(query, outcome)| query.caller.fill(Outcome::Applied(outcome)))
+            .collect();
         on_end(unanswered);
         drop(callers);
     };
     router.send_to_group(GroupRequest::Read { reads, consistency, in_background }, Box::new(on_response));
 }
 
-fn served(result: ReadResult, index: u64) -> Outcome<Served> {
+fn served(result: ReadResult, index: u64) -> Served {
     match result {
-        ReadResult::UnknownCommand => Outcome::refused(RefusalReason::UnknownCommand, None),
-        result => Outcome::Applied((result, index)),
+        ReadResult::UnknownCommand => Err(CallError::refused(RefusalReason::UnknownCommand)),
+        result => Ok((result, index)),
     }
 }

@@ -15,20 +15,17 @@ use super::{
     pending::{Pending, Progress},
     queries::send_alone,
     route::{Destination, GroupRoute},
-    session::Route as _,
+    session::{PAUSE, Route as _},
 };
 use crate::{
     env::{self, sync::Mutex, thread},
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
-    runtime::{Consistency, Outcome, Refusal, RefusalReason},
+    runtime::{Consistency, Outcome},
     task::{BoxFuture, block_on_timeout, sleep},
     typed::{CallError, State},
     util::backoff::Backoff,
 };
-
-/// The shortest and the longest pause before a read is repeated. The longest is well below an election timeout.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// The interval at which a closure that waits for a change asks the leader again. This server may be cut off from the
 /// others, which would know of newer changes.
@@ -45,15 +42,7 @@ pub(super) struct Reader {
     /// Whether the replica reads on the thread of its state, one read after the other. Only then does a batch delay none.
     is_serial: bool,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
-    status: Mutex<Option<Status>>,
-}
-
-#[derive(Clone, Copy)]
-enum Status {
-    /// The last attempt was refused.
-    Refused(Refusal),
-    /// The state was read, and has not changed as expected.
-    Waiting,
+    last_error: Mutex<Option<CallError>>,
 }
 
 /// The result of a closure of the user, or its panic.
@@ -77,7 +66,7 @@ impl Reader {
             options,
             from_followers,
             is_serial,
-            status: Mutex::new(None),
+            last_error: Mutex::new(None),
         });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
         // Send the first attempt now, and not only when the caller waits.
@@ -102,7 +91,7 @@ impl Reader {
             if reply != seen {
                 return Ok(reply);
             }
-            self.set_status(Status::Waiting);
+            self.set_error(CallError::WaitTimedOut);
             if let Some(reply) = self.serve(&watch, Consistency::Sequential).await? {
                 return Ok(reply);
             }
@@ -136,7 +125,7 @@ impl Reader {
             {
                 return Ok(found);
             }
-            self.set_status(Status::Waiting);
+            self.set_error(CallError::WaitTimedOut);
             if !matches!(consistency, Consistency::Linearizable | Consistency::Lease) {
                 // Another server may respond next time, and must not show an older state.
                 consistency = Consistency::Sequential;
@@ -159,9 +148,13 @@ impl Reader {
             let closure = Arc::clone(closure);
             let outcome = match wait {
                 Some(limit) => {
-                    replica.wait_until(options, closure, limit, || self.set_status(Status::Waiting)).await
+                    replica
+                        .wait_until(options, closure, limit, || self.set_error(CallError::WaitTimedOut))
+                        .await
                 }
-                None => replica.read(options, move |state| closure(state)).await.map(Result::transpose),
+                None => {
+                    replica.run_read(options, None, move |state| closure(state)).await.map(Result::transpose)
+                }
             };
             let result_of = |found| match found {
                 Ok(found) => Ok(Ok(found)),
@@ -202,7 +195,7 @@ impl Reader {
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
             let options = ReadOptions { consistency: open.consistency, ..self.options };
             let outcome = match route.destination(self.preference()) {
-                Ok(Destination::Local(replica)) => local(replica, options).await,
+                Ok(Destination::Local(replica)) => local(replica, options).await.into_result(),
                 Ok(Destination::Remote(router)) => {
                     let is_batched = self.is_serial
                         && self.preference() == Preference::Leader
@@ -212,22 +205,23 @@ impl Reader {
                     } else {
                         send_alone(router, read.clone(), options)
                     };
-                    ticket.await.map(|(result, index)| (remote(result), index))
+                    ticket
+                        .await
+                        .into_result()
+                        .and_then(|served| served)
+                        .map(|(result, index)| (remote(result), index))
                 }
-                Err(reason) => Outcome::refused(reason, None),
+                Err(error) => Err(error),
             };
-            let refusal = match outcome {
-                Outcome::Applied((result, index)) => {
+            match outcome {
+                Ok((result, index)) => {
                     route.watermark.end(&open, index);
                     return result;
                 }
-                Outcome::NotAccepted(refusal) => refusal,
-                Outcome::Unknown(_) => Refusal { reason: RefusalReason::Unreachable, leader: None },
-            };
-            if !route.is_retryable(refusal.reason) {
-                return Err(route.error_of(refusal, self.preference()));
+                Err(CallError::Unknown(_)) => self.set_error(CallError::unreachable()),
+                Err(error) if route.is_retryable(&error) => self.set_error(error),
+                Err(error) => return Err(route.explain(error, self.preference())),
             }
-            self.set_status(Status::Refused(refusal));
             sleep(pauses.get_or_insert_with(|| Backoff::new(PAUSE.0, PAUSE.1, env::random_u64())).next())
                 .await;
         }
@@ -242,15 +236,14 @@ impl Reader {
         }
     }
 
-    fn set_status(&self, status: Status) {
-        *self.status.lock() = Some(status);
+    fn set_error(&self, error: CallError) {
+        *self.last_error.lock() = Some(error);
     }
 
     fn timeout_error(&self) -> CallError {
-        let status = *self.status.lock();
-        match status {
-            Some(Status::Waiting) => CallError::WaitTimedOut,
-            Some(Status::Refused(refusal)) => self.route.error_of(refusal, self.preference()),
+        let last_error = self.last_error.lock().clone();
+        match last_error {
+            Some(error) => self.route.explain(error, self.preference()),
             None => self.route.unreachable(self.preference()).unwrap_or(CallError::TimedOut),
         }
     }

@@ -1,5 +1,6 @@
 //! Decides where the requests of a [`Group`](super::Group) go: to the replica in this process, or to other servers.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -11,10 +12,11 @@ use super::{
     session::Route,
     watermark::ReadWatermark,
 };
+use super::{connection::RpcResult, session::OnReplies};
 use crate::{
     protocol::{Batch, GroupRequest, Reason, Replies, Response},
     replica::{Replica, ReplicaSlot},
-    runtime::{Completion, Outcome, Refusal, RefusalReason, StopReason, Ticket, UnknownReason},
+    runtime::{RefusalReason, StopReason, Ticket},
     typed::CallError,
 };
 
@@ -66,19 +68,19 @@ impl GroupRoute {
     }
 
     /// Returns the destination for a request, or the reason why this group takes no more requests in this process.
-    pub(super) fn destination(&self, preference: Preference) -> Result<Destination<'_>, RefusalReason> {
+    pub(super) fn destination(&self, preference: Preference) -> Result<Destination<'_>, CallError> {
         if let Some(replica) = self.replica() {
             return Ok(Destination::Local(replica));
         }
-        if let Some(reason) = self.ended() {
-            return Err(reason);
+        if let Some(error) = self.ended() {
+            return Err(error);
         }
         let router = || Router::new(&self.pool, &self.target, preference);
         Ok(Destination::Remote(self.routers[preference as usize].get_or_init(router)))
     }
 
-    fn ended(&self) -> Option<RefusalReason> {
-        self.slot.as_ref()?.ended()
+    fn ended(&self) -> Option<CallError> {
+        self.slot.as_ref()?.ended().map(CallError::from)
     }
 
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other servers.
@@ -92,30 +94,34 @@ impl GroupRoute {
         }
     }
 
-    /// Returns the error for the last refusal of a request.
-    pub(super) fn error_of(&self, mut refusal: Refusal, preference: Preference) -> CallError {
-        if refusal.reason == RefusalReason::Stopped {
+    /// Adds what this route knows to the error of the last attempt of a request.
+    pub(super) fn explain(&self, error: CallError, preference: Preference) -> CallError {
+        match (&error, error.refusal_reason()) {
             // The replica may have stopped because its group was removed.
-            refusal.reason = self.ended().unwrap_or(RefusalReason::Stopped);
+            (_, Some(RefusalReason::Stopped)) => self.ended(),
+            (CallError::Unreachable(_), _) | (_, Some(RefusalReason::NoLeader)) => {
+                self.unreachable(preference)
+            }
+            _ => None,
         }
-        let is_about_servers = matches!(refusal.reason, RefusalReason::Unreachable | RefusalReason::NoLeader);
-        is_about_servers.then(|| self.unreachable(preference)).flatten().unwrap_or_else(|| refusal.into())
+        .unwrap_or(error)
     }
 }
 
 impl Route for GroupRoute {
-    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
+    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies) {
         match self.destination(Preference::Leader) {
-            Ok(Destination::Local(replica)) => replica.propose(commands),
-            Ok(Destination::Remote(router)) => {
-                let (mut completion, ticket) = Completion::ticket();
-                completion.mark_in_doubt();
-                let on_response =
-                    |outcome: Outcome<_>| completion.complete(outcome.and_then(command_outcome));
-                router.send_to_group(GroupRequest::Propose(Batch(commands)), Box::new(on_response));
-                ticket
+            Ok(Destination::Local(replica)) => {
+                // The replica checks the commands with code of the user, whose panic must not block the session.
+                let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
+                let ticket = ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand));
+                ticket.on_done(|outcome| on_replies(outcome.into_result()));
             }
-            Err(reason) => Ticket::refused(reason),
+            Ok(Destination::Remote(router)) => {
+                let on_response = |result: RpcResult| on_replies(result.and_then(replies_in));
+                router.send_to_group(GroupRequest::Propose(Batch(commands)), Box::new(on_response));
+            }
+            Err(error) => on_replies(Err(error)),
         }
     }
 
@@ -126,32 +132,32 @@ impl Route for GroupRoute {
         })
     }
 
-    fn is_retryable(&self, reason: RefusalReason) -> bool {
-        // A client may be newer than the servers, and then waits for their update. But the program in this process stays.
-        if reason == RefusalReason::UnknownCommand {
-            return self.replica().is_none();
+    fn is_retryable(&self, error: &CallError) -> bool {
+        match error.refusal_reason() {
+            // A client may be newer than the servers, and then waits for their update. But the program in this process stays.
+            Some(RefusalReason::UnknownCommand) => self.replica().is_none(),
+            // If the replica was moved to another server, it has stopped here, but the group continues there.
+            Some(RefusalReason::Stopped) => {
+                let stop_reason = self.replica().and_then(|replica| replica.node.stop_reason());
+                matches!(stop_reason, None | Some(StopReason::Requested)) && self.ended().is_none()
+            }
+            Some(reason) => reason.is_retryable(),
+            None => matches!(error, CallError::Unreachable(_)),
         }
-        if reason != RefusalReason::Stopped {
-            return reason.is_retryable();
-        }
-        // If the replica was moved to another server, it has stopped here, but the group continues there.
-        let stop_reason = self.replica().and_then(|replica| replica.node.stop_reason());
-        matches!(stop_reason, None | Some(StopReason::Requested)) && self.ended().is_none()
     }
 }
 
-/// Converts the response to a batch of commands into its outcome.
-fn command_outcome(response: Response) -> Outcome<Replies> {
+fn replies_in(response: Response) -> Result<Replies, CallError> {
     match response {
-        Response::Applied(response) => Outcome::Applied(response),
-        Response::Refused { reason, .. } => Outcome::NotAccepted(cluster_refusal(reason)),
-        Response::NotUnderstood => Outcome::refused(RefusalReason::UnknownCommand, None),
-        _ => Outcome::Unknown(UnknownReason::Undecided),
+        Response::Applied(replies) => Ok(replies),
+        Response::Refused { reason, .. } => Err(cluster_refusal(reason)),
+        Response::NotUnderstood => Err(Reason::UnknownCommand.into()),
+        _ => Err(CallError::UNDECIDED),
     }
 }
 
 /// Converts the refusal of one server into one of the cluster. If this server cannot serve a request, another one may.
-pub(super) fn cluster_refusal(reason: Reason) -> Refusal {
+pub(super) fn cluster_refusal(reason: Reason) -> CallError {
     match reason {
         Reason::NotLeader | Reason::Stopped | Reason::ReadTimeout => Reason::NoLeader.into(),
         other => other.into(),

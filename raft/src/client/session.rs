@@ -12,10 +12,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::{Arc, Weak},
-    task::{Context, Poll, Wake, Waker, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -37,7 +36,7 @@ use crate::{
 };
 
 /// The first and the longest pause. The first is shorter than an election, and long enough for a short overload to pass.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+pub(super) const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few messages.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
@@ -53,29 +52,31 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) trait Route: Send + Sync {
     /// Proposes encoded [`SessionCommand`]s. Does not wait.
     ///
-    /// The outcome may be `NotAccepted` only if none of them will ever be applied, because they may be sent in another
+    /// An error must be [`CallError::Unknown`] unless none of them will ever be applied, because they may be sent in another
     /// session then.
-    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies>;
+    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies);
 
     /// Returns a ticket that is applied as soon as a quorum has confirmed a leader.
     fn await_leader(&self) -> Option<Ticket<()>>;
 
-    /// Returns whether the same command may be accepted later, after it was refused for this reason.
-    fn is_retryable(&self, reason: RefusalReason) -> bool;
+    /// Returns whether the same command may be accepted later, after it was refused with this error.
+    fn is_retryable(&self, error: &CallError) -> bool;
 }
 
+pub(super) type OnReplies = Box<dyn FnOnce(Result<Replies, CallError>) + Send>;
+
 /// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands have ended.
-pub(super) struct Session(Arc<Queue>);
+pub(super) struct Session(Arc<SessionQueue>);
 
 /// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
 pub(super) struct Call {
-    queue: Arc<Queue>,
+    queue: Arc<SessionQueue>,
     sequence: u64,
-    stage: Stage,
+    stage: CallState,
 }
 
-enum Stage {
-    Queued(Ticket<End>),
+enum CallState {
+    Queued(Ticket<CommandResult>),
     /// The caller has seen a refusal. If it waits again, the command returns to the queue.
     Refused(Command),
     /// The caller has seen the result, and gets this error from now on.
@@ -83,20 +84,20 @@ enum Stage {
 }
 
 /// How a command leaves the queue.
-enum End {
+enum CommandResult {
     Final(Result<Reply, CallError>),
-    Refused(Refusal, Command),
+    Refused(CallError, Command),
 }
 
-struct Queue {
+struct SessionQueue {
     route: Arc<dyn Route>,
     options: SessionOptions,
     /// See [`CloseBarrier`].
     barrier: Weak<Sender<()>>,
-    state: Mutex<State>,
+    state: Mutex<SessionState>,
 }
 
-struct State {
+struct SessionState {
     /// The session for new commands. The cluster may have ended it without this client's knowledge.
     id: Option<SessionId>,
     is_opening: bool,
@@ -104,7 +105,7 @@ struct State {
     is_dropped: bool,
     next_sequence: u64,
     /// All commands without a reply, by their sequence numbers. The window begins with the first one.
-    slots: BTreeMap<u64, Slot>,
+    slots: BTreeMap<u64, QueuedCommand>,
     ready: BTreeSet<u64>,
     paused: BTreeSet<u64>,
     in_flight: usize,
@@ -118,11 +119,11 @@ struct State {
 }
 
 /// A command in the queue.
-struct Slot {
+struct QueuedCommand {
     command: Command,
-    caller: Completion<End>,
+    caller: Completion<CommandResult>,
     /// Why the last attempt was refused, and how long it took.
-    refusal: Option<(Refusal, Duration)>,
+    refusal: Option<(CallError, Duration)>,
     /// When the caller stops waiting, and for how long it does.
     wait: Option<(Instant, Duration)>,
     /// Whether it needs a request of its own, because its batch was refused for a reason that may concern only one command.
@@ -153,7 +154,7 @@ impl Session {
         options: SessionOptions,
         barrier: Option<&CloseBarrier>,
     ) -> Self {
-        let state = Mutex::new(State {
+        let state = Mutex::new(SessionState {
             id: None,
             is_opening: false,
             is_dropped: false,
@@ -170,13 +171,13 @@ impl Session {
         });
         let barrier =
             barrier.and_then(|barrier| barrier.token.as_ref()).map(Arc::downgrade).unwrap_or_default();
-        Self(Arc::new(Queue { route, options, barrier, state }))
+        Self(Arc::new(SessionQueue { route, options, barrier, state }))
     }
 
     /// Sends a command, and repeats it until there is a reply. Does not wait.
     pub(super) fn call(&self, payload: Vec<u8>) -> Call {
         let (sequence, ticket) = self.0.push(Command { payload, session: None, is_in_doubt: false }, None);
-        Call { queue: Arc::clone(&self.0), sequence, stage: Stage::Queued(ticket) }
+        Call { queue: Arc::clone(&self.0), sequence, stage: CallState::Queued(ticket) }
     }
 }
 
@@ -214,26 +215,27 @@ impl Call {
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Reply, CallError>> {
         loop {
             let end = match &mut self.stage {
-                Stage::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
-                Stage::Ended(error) => return Poll::Ready(Err(error.clone())),
-                Stage::Refused(command) => {
+                CallState::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
+                CallState::Ended(error) => return Poll::Ready(Err(error.clone())),
+                CallState::Refused(command) => {
                     let command = Command { payload: mem::take(&mut command.payload), ..*command };
                     // Only with the same number do the servers recognize a command that they may have applied.
                     let earlier = command.is_in_doubt.then_some(self.sequence);
                     let (sequence, ticket) = self.queue.push(command, earlier);
-                    (self.sequence, self.stage) = (sequence, Stage::Queued(ticket));
+                    (self.sequence, self.stage) = (sequence, CallState::Queued(ticket));
                     continue;
                 }
             };
-            return Poll::Ready(match end.unwrap_or(End::UNDECIDED) {
-                End::Final(result) => {
-                    self.stage =
-                        Stage::Ended(result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned));
+            return Poll::Ready(match end.unwrap_or(CommandResult::UNDECIDED) {
+                CommandResult::Final(result) => {
+                    self.stage = CallState::Ended(
+                        result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned),
+                    );
                     result
                 }
-                End::Refused(refusal, command) => {
-                    let error = if command.is_in_doubt { in_doubt(refusal) } else { refusal.into() };
-                    self.stage = Stage::Refused(command);
+                CommandResult::Refused(refusal, command) => {
+                    let error = if command.is_in_doubt { in_doubt(&refusal) } else { refusal };
+                    self.stage = CallState::Refused(command);
                     Err(error)
                 }
             });
@@ -245,7 +247,7 @@ impl Drop for Call {
     /// A command inside the window gets its first attempt. It keeps its place until that has ended, so that the window also
     /// limits commands for which nobody waits.
     fn drop(&mut self) {
-        let Stage::Queued(_) = self.stage else { return };
+        let CallState::Queued(_) = self.stage else { return };
         let mut state = self.queue.state.lock();
         let is_beyond_window = self.sequence >= state.window_end(self.queue.options);
         if state.paused.remove(&self.sequence) || (is_beyond_window && state.ready.remove(&self.sequence)) {
@@ -255,36 +257,42 @@ impl Drop for Call {
     }
 }
 
-impl End {
-    const UNDECIDED: Self = Self::Final(Err(CallError::Unknown(UnknownReason::Undecided)));
+impl CommandResult {
+    const UNDECIDED: Self = Self::Final(Err(CallError::UNDECIDED));
 }
 
 /// Returns the error for a command that is refused, after an earlier attempt may have been applied.
-fn in_doubt(refusal: Refusal) -> CallError {
-    CallError::Unknown(match refusal.reason {
-        RefusalReason::OtherCluster { expected, found } => UnknownReason::OtherCluster { expected, found },
-        RefusalReason::StateMachineFailed { index } => UnknownReason::StateMachineFailed { index },
-        _ => UnknownReason::Undecided,
-    })
+fn in_doubt(refusal: &CallError) -> CallError {
+    match *refusal {
+        CallError::OtherCluster { expected, found, .. } => {
+            CallError::OtherCluster { expected, found, was_sent: true }
+        }
+        CallError::NotAccepted(Refusal { reason: RefusalReason::StateMachineFailed { index }, .. }) => {
+            CallError::Unknown(UnknownReason::StateMachineFailed { index })
+        }
+        _ => CallError::UNDECIDED,
+    }
 }
 
-impl Queue {
+impl SessionQueue {
     /// Adds a command, with its `earlier` sequence number or a new one. Returns that number.
-    fn push(self: &Arc<Self>, command: Command, earlier: Option<u64>) -> (u64, Ticket<End>) {
+    fn push(self: &Arc<Self>, command: Command, earlier: Option<u64>) -> (u64, Ticket<CommandResult>) {
         let ((caller, ticket), mut state) = (Completion::ticket(), self.state.lock());
         if state.slots.is_empty() {
             state.reset_pauses();
         }
         let sequence = earlier.unwrap_or(state.next_sequence);
         state.next_sequence += u64::from(earlier.is_none());
-        state.slots.insert(sequence, Slot { command, caller, refusal: None, wait: None, is_alone: false });
+        state
+            .slots
+            .insert(sequence, QueuedCommand { command, caller, refusal: None, wait: None, is_alone: false });
         state.ready.insert(sequence);
         self.send_due(state);
         (sequence, ticket)
     }
 
     /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is no longer used.
-    fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, SessionState>) {
         if !mem::replace(&mut state.is_sending, true) {
             while let Some((sequences, commands)) = state.take_request(self.options) {
                 unlocked(&mut state, || self.send(sequences, commands));
@@ -296,32 +304,39 @@ impl Queue {
             drop(state);
             // If this is lost, the session ends after its timeout.
             let barrier = self.barrier.upgrade();
-            self.route.propose(vec![SessionCommand::Close(id).encode()]).on_done(|_| drop(barrier));
+            self.route.propose(vec![SessionCommand::Close(id).encode()], Box::new(|_| drop(barrier)));
         } else if !state.paused.is_empty() && !mem::replace(&mut state.has_timer, true) {
             let length = state.backoff.next();
             drop(state);
-            let timer = PauseTimer { queue: Arc::clone(self), end: Instant::now() + length };
-            wake_after(length, Waker::from(Arc::new(timer)));
+            let (queue, end) = (Arc::clone(self), Instant::now() + length);
+            wake_after(length, move || queue.on_pause_end(end));
+        }
+    }
+
+    /// Ends a pause.
+    fn on_pause_end(self: &Arc<Self>, end: Instant) {
+        let mut state = self.state.lock();
+        state.has_timer = false;
+        // Otherwise the system cannot start the timer's thread. The next change of the queue tries again.
+        if Instant::now() >= end {
+            state.end_pause();
+            self.send_due(state);
         }
     }
 
     fn send(self: &Arc<Self>, sequences: Vec<u64>, commands: Vec<Bytes>) {
         let (queue, begin) = (Arc::clone(self), Instant::now());
-        // A replica in this process checks the commands with code of the user, whose panic must not block the queue.
-        let ticket = catch_unwind(AssertUnwindSafe(|| self.route.propose(commands)));
-        ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand)).on_done(move |outcome| {
-            let is_retryable =
-                matches!(outcome, Outcome::NotAccepted(refusal) if queue.route.is_retryable(refusal.reason));
+        let on_replies = move |outcome: Result<_, _>| {
+            let is_retryable = outcome.as_ref().is_err_and(|error| queue.route.is_retryable(error));
             queue.on_outcome(&Attempt { sequences, took: begin.elapsed(), is_retryable }, outcome);
-        });
+        };
+        self.route.propose(commands, Box::new(on_replies));
     }
 
-    fn on_outcome(self: &Arc<Self>, attempt: &Attempt, outcome: Outcome<Replies>) {
-        let lacks_leader = matches!(
-            outcome,
-            Outcome::NotAccepted(Refusal { reason: RefusalReason::NoLeader, .. })
-                | Outcome::Unknown(UnknownReason::Disconnected | UnknownReason::ForwardUnanswered)
-        );
+    fn on_outcome(self: &Arc<Self>, attempt: &Attempt, outcome: Result<Replies, CallError>) {
+        let lacks_leader = outcome.as_ref().is_err_and(|error| {
+            *error == CallError::UNANSWERED || error.refusal_reason() == Some(RefusalReason::NoLeader)
+        });
         let mut state = self.state.lock();
         let callers = state.on_outcome(attempt, outcome, self.options);
         let awaits_leader = lacks_leader
@@ -354,16 +369,16 @@ impl Queue {
         let mut state = self.state.lock();
         let Some(slot) = state.slots.get_mut(&sequence) else { return };
         slot.wait = None;
-        if let Some((refusal, _)) = slot.refusal.filter(|_| !slot.command.is_in_doubt)
+        if let Some((refusal, _)) = slot.refusal.clone().filter(|_| !slot.command.is_in_doubt)
             && (state.paused.remove(&sequence) || state.ready.remove(&sequence))
         {
-            drop(state.end(sequence, |command| End::Refused(refusal, command)));
+            drop(state.end(sequence, |command| CommandResult::Refused(refusal, command)));
             self.send_due(state);
         }
     }
 }
 
-impl State {
+impl SessionState {
     /// Returns the first sequence number after the window.
     fn window_end(&self, options: SessionOptions) -> u64 {
         self.slots
@@ -401,7 +416,7 @@ impl State {
     fn on_outcome(
         &mut self,
         attempt: &Attempt,
-        outcome: Outcome<Replies>,
+        outcome: Result<Replies, CallError>,
         options: SessionOptions,
     ) -> Vec<WakeUp> {
         if attempt.sequences.is_empty() {
@@ -410,11 +425,11 @@ impl State {
         self.in_flight -= attempt.sequences.len();
         let sequences = attempt.sequences.iter().copied();
         match outcome {
-            Outcome::NotAccepted(refusal) => {
-                sequences.filter_map(|sequence| self.on_refusal(sequence, refusal, attempt)).collect()
+            Err(refusal) if !refusal.may_have_taken_effect() => {
+                sequences.filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), attempt)).collect()
             }
-            outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => {
-                let mut responses = outcome.applied().unwrap_or_default().into_iter();
+            outcome => {
+                let mut responses = outcome.unwrap_or_default().into_iter();
                 if self.paused.is_empty() && responses.as_slice().iter().any(Option::is_some) {
                     self.reset_pauses();
                 }
@@ -429,46 +444,44 @@ impl State {
     fn on_opened(
         &mut self,
         attempt: &Attempt,
-        outcome: Outcome<Replies>,
+        outcome: Result<Replies, CallError>,
         options: SessionOptions,
     ) -> Vec<WakeUp> {
         self.is_opening = false;
         let (refusal, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
-            Outcome::Applied(Some(SessionResponse::Opened(id))) => {
+            Ok(Some(SessionResponse::Opened(id))) => {
                 self.id = Some(id);
                 return Vec::new();
             }
-            Outcome::NotAccepted(refusal) => (refusal, attempt.is_retryable),
+            Err(refusal) if !refusal.may_have_taken_effect() => (refusal, attempt.is_retryable),
             // The session may have been opened. Nobody knows its id, so it ends after its timeout.
-            Outcome::Applied(_) | Outcome::Unknown(_) => {
-                (Refusal { reason: RefusalReason::NoLeader, leader: None }, true)
-            }
+            _ => (CallError::Unreachable("the request to open a session has got no answer".into()), true),
         };
         let later = self.ready.split_off(&self.window_end(options));
         let attempt = Attempt { sequences: Vec::new(), is_retryable, ..*attempt };
         let waiting = mem::replace(&mut self.ready, later).into_iter();
-        waiting.filter_map(|sequence| self.on_refusal(sequence, refusal, &attempt)).collect()
+        waiting.filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), &attempt)).collect()
     }
 
-    fn on_refusal(&mut self, sequence: u64, refusal: Refusal, attempt: &Attempt) -> Option<WakeUp> {
+    fn on_refusal(&mut self, sequence: u64, refusal: CallError, attempt: &Attempt) -> Option<WakeUp> {
         use RefusalReason::{
-            Forbidden, RefusedByLeader, TooLarge, TransferringLeadership, UnknownCommand, VersionPending,
+            RefusedByLeader, TooLarge, TransferringLeadership, UnknownCommand, VersionPending,
         };
-        let slot = self.slots.get_mut(&sequence)?;
-        if attempt.sequences.len() > 1
-            && matches!(refusal.reason, TooLarge { .. } | UnknownCommand | VersionPending | Forbidden { .. })
-        {
+        let (slot, reason) = (self.slots.get_mut(&sequence)?, refusal.refusal_reason());
+        let may_concern_one = matches!(reason, Some(TooLarge { .. } | UnknownCommand | VersionPending))
+            || matches!(refusal, CallError::Forbidden { .. });
+        if attempt.sequences.len() > 1 && may_concern_one {
             slot.is_alone = true;
             self.ready.insert(sequence);
         } else if attempt.is_retryable {
             // A follower does not learn why its leader has refused a command.
-            let may_transfer = matches!(refusal.reason, TransferringLeadership | RefusedByLeader);
+            let may_transfer = matches!(reason, Some(TransferringLeadership | RefusedByLeader));
             if slot.refusal.replace((refusal, attempt.took)).is_none() && may_transfer && !self.has_timer {
                 self.backoff.restart_at(TRANSFER_PAUSE);
             }
             self.paused.insert(sequence);
         } else {
-            return self.end(sequence, |command| End::Refused(refusal, command));
+            return self.end(sequence, |command| CommandResult::Refused(refusal, command));
         }
         None
     }
@@ -478,13 +491,13 @@ impl State {
         use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
         let command = &mut self.slots.get_mut(&sequence)?.command;
         let end = match response {
-            Some(SessionResponse::Applied(reply)) => Some(End::Final(Ok(reply))),
+            Some(SessionResponse::Applied(reply)) => Some(CommandResult::Final(Ok(reply))),
             Some(SessionResponse::Refused(ResponseDiscarded)) => {
-                Some(End::Final(Err(CallError::ReplyDiscarded)))
+                Some(CommandResult::Final(Err(CallError::ReplyDiscarded)))
             }
             // The servers have forgotten whether they have applied it. In a new session, it could be applied again.
             Some(SessionResponse::Refused(Expired | Acknowledged)) if command.is_in_doubt => {
-                Some(End::UNDECIDED)
+                Some(CommandResult::UNDECIDED)
             }
             Some(SessionResponse::Refused(Expired)) => {
                 let ended = command.session.take();
@@ -492,7 +505,7 @@ impl State {
                 None
             }
             Some(SessionResponse::Refused(WindowFull)) => None,
-            Some(_) => Some(End::Final(Err(CallError::TypeMismatch))),
+            Some(_) => Some(CommandResult::Final(Err(CallError::TypeMismatch))),
             None => {
                 command.is_in_doubt = true;
                 None
@@ -503,20 +516,20 @@ impl State {
     }
 
     /// Takes a command out of the queue, and tells its caller.
-    fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> End) -> Option<WakeUp> {
-        let Slot { command, caller, .. } = self.slots.remove(&sequence)?;
+    fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> CommandResult) -> Option<WakeUp> {
+        let QueuedCommand { command, caller, .. } = self.slots.remove(&sequence)?;
         Some(caller.fill(Outcome::Applied(end(command))))
     }
 
     /// Makes the paused commands ready, except those for which nobody waits any more.
     fn end_pause(&mut self) {
         for sequence in mem::take(&mut self.paused) {
-            let Some(Slot { command, caller, refusal, wait, .. }) = self.slots.get(&sequence) else {
+            let Some(QueuedCommand { command, caller, refusal, wait, .. }) = self.slots.get(&sequence) else {
                 continue;
             };
             // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
-            let is_too_late = refusal.zip(*wait).is_some_and(|((_, took), (since, timeout))| {
-                !command.is_in_doubt && since.elapsed() + took + PAUSE.0 > timeout
+            let is_too_late = refusal.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
+                !command.is_in_doubt && since.elapsed() + *took + PAUSE.0 > timeout
             });
             if caller.is_abandoned() {
                 self.slots.remove(&sequence);
@@ -531,24 +544,6 @@ impl State {
     fn reset_pauses(&mut self) {
         self.backoff.reset();
         self.short_pauses = 0;
-    }
-}
-
-/// Ends a pause.
-struct PauseTimer {
-    queue: Arc<Queue>,
-    end: Instant,
-}
-
-impl Wake for PauseTimer {
-    fn wake(self: Arc<Self>) {
-        let mut state = self.queue.state.lock();
-        state.has_timer = false;
-        // Otherwise the system cannot start the timer's thread. The next change of the queue tries again.
-        if Instant::now() >= self.end {
-            state.end_pause();
-            self.queue.send_due(state);
-        }
     }
 }
 

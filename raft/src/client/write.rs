@@ -25,8 +25,7 @@ impl<T> Write<T> {
             Ok(Reply::Skipped) => Err(CallError::Skipped),
             Ok(Reply::NotEncoded(reason)) => Err(CallError::ReplyNotEncoded(reason.into())),
             Ok(reply @ (Reply::User(_) | Reply::Epoch(_))) => (self.decode)(reply),
-            Err(CallError::NotAccepted(refusal)) => Err(self.route.error_of(refusal, Preference::Leader)),
-            Err(error) => Err(error),
+            Err(error) => Err(self.route.explain(error, Preference::Leader)),
         }
     }
 }

@@ -8,15 +8,16 @@ use std::{any::type_name, sync::Arc, time::Duration};
 use slog::error;
 
 use super::{Cluster, PAUSE, RESPONSE_TIMEOUT};
+use crate::protocol::Reason;
 use crate::{
     client::OperationError,
     consensus::{NodeId, StorageError},
     env,
-    error::GroupError,
+    error::ServerError,
     group::{GroupId, METADATA_NAME},
     metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
-    replica::{GroupConfig, Replica, ReplicaSlot, StartReplicaError},
-    runtime::{NodeStatus, RefusalReason},
+    replica::{GroupConfig, Replica, ReplicaSlot},
+    runtime::NodeStatus,
     typed::State,
 };
 
@@ -34,21 +35,20 @@ impl Cluster {
         on: &[String],
         state_type: &str,
         limit: Duration,
-    ) -> Result<Vec<GroupId>, GroupError> {
-        for name in names {
-            match name.len() {
-                _ if name.is_empty() || name == METADATA_NAME => return Err(GroupError::NoName),
-                length if length > NAME_MAX => return Err(GroupError::NameTooLong { length, max: NAME_MAX }),
-                _ => {}
+    ) -> Result<Vec<GroupId>, ServerError> {
+        names.iter().try_for_each(|name| check_name(name))?;
+        let name = names.first().map_or("", String::as_str);
+        self.create_missing(names, on, state_type, limit).map_err(|error| match (error, self.stop_reason()) {
+            (OperationError::Refused(reason), _) => {
+                ServerError::Refused(format!("the group {name} cannot be created: {reason}"))
             }
-        }
-        let name = names.first().cloned().unwrap_or_default();
-        self.create_missing(names, on, state_type, limit).map_err(|error| match error {
-            OperationError::Refused(reason) => GroupError::Placement { name, reason },
-            _ => self.stop_reason().map_or(GroupError::Undecided(name), GroupError::Stopped),
-        })??;
-        let found = |name: &String| self.group_named(name).ok_or_else(|| GroupError::Removed(name.clone()));
-        names.iter().map(found).collect()
+            (_, Some(reason)) => ServerError::Stopped(reason),
+            (_, None) => ServerError::TimedOut(format!(
+                "cannot find out whether the group {name} exists: check that this server and a majority of the servers are \
+                 running, then try again"
+            )),
+        })?;
+        names.iter().map(|name| self.group_named(name).ok_or_else(|| removed_meanwhile(name))).collect()
     }
 
     fn create_missing(
@@ -57,7 +57,7 @@ impl Cluster {
         on: &[String],
         state_type: &str,
         limit: Duration,
-    ) -> Result<Result<(), GroupError>, OperationError> {
+    ) -> Result<(), OperationError> {
         // An outdated table may contain groups whose removal another server has already reported as done.
         self.refresh_within(limit)?;
         let missing: Vec<_> = names.iter().filter(|name| self.group_named(name).is_none()).collect();
@@ -73,14 +73,12 @@ impl Cluster {
                 })
             };
             for reply in self.commit(&names.iter().map(create).collect::<Vec<_>>(), limit)? {
-                match reply {
-                    MetadataReply::Groups(GroupReply::Full) => return Ok(Err(GroupError::Full)),
-                    MetadataReply::Groups(reply) => self.check_reply(reply)?,
-                    _ => {}
+                if let MetadataReply::Groups(reply) = reply {
+                    self.check_reply(reply)?;
                 }
             }
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Turns a refusal of the placement table into an error for an operator.
@@ -90,7 +88,8 @@ impl Cluster {
             format!("n{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
         };
         Err(OperationError::Refused(match reply {
-            GroupReply::Done | GroupReply::Is(_) | GroupReply::Full => return Ok(()),
+            GroupReply::Done | GroupReply::Is(_) => return Ok(()),
+            GroupReply::Full => "the cluster has used all ids for groups: create another cluster".to_owned(),
             GroupReply::NoGroup => "the group was removed".to_owned(),
             GroupReply::NoServer(server) => {
                 format!(
@@ -120,24 +119,26 @@ impl Cluster {
         name: &str,
         config: GroupConfig,
         state: S,
-    ) -> Result<Arc<ReplicaSlot>, GroupError> {
+    ) -> Result<Arc<ReplicaSlot>, ServerError> {
         let new = || Arc::new(ReplicaSlot::new(&self.context, group, name, config, state));
         let slot = Arc::clone(self.slots.write().entry(group).or_insert_with(new));
         if let Some(running) = slot.other_type_than::<S>() {
-            return Err(GroupError::OtherType { name: name.to_owned(), running, given: type_name::<S>() });
+            return Err(ServerError::Config(format!(
+                "the group {name} runs with a state of the type {running}, not {}: give each group a name of its own",
+                type_name::<S>()
+            )));
         }
         self.context.versions.register(group, S::VERSION);
         if let Err(error) = self.reconcile_replica(group) {
             self.slots.write().remove(&group);
             return Err(match error {
-                StartReplicaError::ProgramTooOld(error) => {
-                    GroupError::ProgramTooOld { name: name.to_owned(), error }
+                ServerError::ProgramTooOld(reason) => {
+                    ServerError::ProgramTooOld(format!("the group {name} does not start: {reason}"))
                 }
-                StartReplicaError::Log(error) => error.into(),
-                StartReplicaError::Node(error) => error.into(),
+                error => error,
             });
         }
-        if slot.ended().is_some() { Err(GroupError::Removed(name.to_owned())) } else { Ok(slot) }
+        if slot.ended().is_some() { Err(removed_meanwhile(name)) } else { Ok(slot) }
     }
 
     pub(super) fn slot(&self, group: GroupId) -> Option<Arc<ReplicaSlot>> {
@@ -166,13 +167,13 @@ impl Cluster {
     }
 
     /// Starts the replica that the metadata list on this server, and stops any other replica of the group.
-    pub(super) fn reconcile_replica(&self, group: GroupId) -> Result<(), StartReplicaError> {
+    pub(super) fn reconcile_replica(&self, group: GroupId) -> Result<(), ServerError> {
         let Some(slot) = self.slot(group) else { return Ok(()) };
         if !self.context.metadata.read().groups.was_removed(group) {
             return slot.reconcile(&self.context);
         }
         // It no longer matters whether the replica had stopped by itself.
-        let _reason = slot.end(RefusalReason::GroupRemoved, &self.context, true);
+        let _reason = slot.end(Reason::GroupRemoved, &self.context, true);
         self.slots.write().remove(&group);
         Ok(())
     }
@@ -222,4 +223,24 @@ impl Cluster {
         resources.log.remove_group(group, last)?;
         Ok(self.context.states.remove(group, None)?)
     }
+}
+
+fn check_name(name: &str) -> Result<(), ServerError> {
+    Err(ServerError::Config(match name.len() {
+        _ if name.is_empty() || name == METADATA_NAME => {
+            "a group needs a name of its own: pass the same name to `Server::group` on all servers".to_owned()
+        }
+        length if length > NAME_MAX => {
+            format!(
+                "the name of a group has {length} bytes, and {NAME_MAX} are allowed: choose a shorter one"
+            )
+        }
+        _ => return Ok(()),
+    }))
+}
+
+fn removed_meanwhile(name: &str) -> ServerError {
+    ServerError::Refused(format!(
+        "the group {name} was removed while it was started: start it again to have a new one"
+    ))
 }

@@ -12,9 +12,10 @@ use crate::{
     group::{GroupId, METADATA_NAME, server_of},
     health::Kind,
     protocol::{QuorumReport, Request},
-    runtime::{NodeStatus, Refusal},
+    runtime::NodeStatus,
     task::{block_on, join_all},
 };
+use crate::{protocol::Reason, runtime::RefusalReason, typed::CallError};
 
 /// A server that is impaired in more groups than this is reported as impaired in all, so that a report stays small.
 const IMPAIRED_GROUPS_MAX: usize = 100;
@@ -104,7 +105,7 @@ impl Cluster {
     }
 
     /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
-    pub(super) fn explain(&self, group: GroupId, refusal: Refusal, servers: &[ServerStatus]) -> String {
+    pub(super) fn explain(&self, group: GroupId, reason: Reason, servers: &[ServerStatus]) -> String {
         let name = self.name_of(group);
         let mut reports = servers.iter().filter_map(|server| server.report.as_ref().ok());
         let cause = reports.find_map(|report| {
@@ -115,6 +116,9 @@ impl Cluster {
             })?;
             Some(format!("n{} says: {}", report.node, stall.message))
         });
-        cause.filter(|_| refusal.reason.is_retryable()).unwrap_or_else(|| refusal.to_string())
+        let error = CallError::from(reason);
+        cause
+            .filter(|_| error.refusal_reason().is_some_and(RefusalReason::is_retryable))
+            .unwrap_or_else(|| error.to_string())
     }
 }

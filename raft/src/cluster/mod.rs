@@ -44,6 +44,7 @@ pub(crate) use self::{
     repair::{RemotePeers, RepairSource, RepairThread},
     watchdog::WatchdogThreads,
 };
+use crate::client::Connection;
 use crate::{
     client::{ConnectionPool, OperationError},
     consensus::{NodeId, StateRole},
@@ -57,7 +58,7 @@ use crate::{
     metrics::Metrics,
     protocol::{GroupRequest, Reason, Reply, Request, Response, Routing},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
-    runtime::{NodeStatus, Outcome, Outcomes, Refusal, RefusalReason, StopReason},
+    runtime::{NodeStatus, Outcome, Outcomes, Refusal, StopReason},
     sessions::SessionResponse,
     task::{block_on, join_all, timeout},
     util::{backoff::Backoff, codec},
@@ -74,7 +75,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 
 /// The cluster, as one of its running servers sees it.
 pub(crate) struct Cluster {
-    pub(crate) context: ServerContext,
+    pub(crate) context: Arc<ServerContext>,
     /// The replica of the metadata. It is never restarted, and the server stops with it.
     pub(crate) metadata_replica: Arc<Replica>,
     pub(crate) main: Arc<ReplicaSlot>,
@@ -94,7 +95,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Returns the cluster of a server whose metadata and main group run in these slots.
     pub(crate) fn new(
-        context: ServerContext,
+        context: Arc<ServerContext>,
         [metadata, main]: [Arc<ReplicaSlot>; 2],
         metadata_replica: Arc<Replica>,
         pool: Arc<ConnectionPool>,
@@ -219,8 +220,12 @@ impl Cluster {
 
     /// Sends a request to the server on which `node` runs. Returns `None` if there is no response within `limit`.
     async fn call(&self, node: NodeId, request: &Request, limit: Duration) -> Option<Response> {
-        let address = self.context.metadata.address_of(node).filter(|address| !address.is_empty())?;
-        self.pool.to_node(server_of(node), &address).call(request, limit).await.ok()
+        self.connection_to(node).call(request, limit).await.ok()
+    }
+
+    /// Returns the connection to the server on which `node` runs. It fails if no address is known.
+    fn connection_to(&self, node: NodeId) -> Arc<Connection> {
+        self.pool.to_node(server_of(node), &self.context.metadata.address_of(node).unwrap_or_default())
     }
 
     /// Returns whether the server of `node` responds, and runs a replica of the group.
@@ -296,7 +301,7 @@ impl Cluster {
         let (mut failed, mut hung) = (Ok(()), Ok(()));
         // When one group has used up the time for its end, all others have had as much.
         for slot in slots.iter().rev() {
-            match slot.end(RefusalReason::Stopped, &self.context, hung.is_ok()) {
+            match slot.end(Reason::Stopped, &self.context, hung.is_ok()) {
                 end @ Err(StopReason::Hung(_)) => hung = end,
                 end if slot.group <= GroupId::MAIN => failed = failed.and(end),
                 _ => {}

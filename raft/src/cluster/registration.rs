@@ -6,15 +6,17 @@ use crate::{
     group::GroupId,
     metadata::{Admission, MemberChange, MemberReply, MetadataCommand, MetadataReply, NewMember},
     protocol::{Reason, Response},
-    replica::MetadataCache,
+    replica::ServerContext,
 };
 
-/// Records the address of another server, and responds with the identity of this one, which is `own`.
-pub(crate) fn serve_locate(own: NodeId, metadata: &MetadataCache, server: u64, address: &str) -> Response {
-    if server != own.0 {
-        metadata.locate(NodeId(server), address);
+/// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
+/// so it learns that here.
+pub(crate) fn serve_locate(context: &ServerContext, server: u64, address: &str) -> Response {
+    if context.metadata.read().members.was_removed(NodeId(server)) {
+        return Response::Removed;
     }
-    Response::Located { server: own.0, addresses: metadata.latest_addresses() }
+    context.metadata.locate(NodeId(server), address);
+    Response::Located { server: context.server.0, addresses: context.metadata.latest_addresses() }
 }
 
 impl Cluster {

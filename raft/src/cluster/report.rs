@@ -1,6 +1,6 @@
 //! Reports on this server, its replicas, and the groups of the cluster.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use super::{Cluster, RESPONSE_TIMEOUT};
 use crate::{
@@ -23,10 +23,6 @@ const FAILURES_MAX: usize = 20;
 type LedGroups = Vec<(GroupId, u64)>;
 
 impl Cluster {
-    pub(super) fn uptime(&self) -> Duration {
-        self.started.elapsed()
-    }
-
     /// Returns the name by which reports know a group. It is empty for the main group.
     pub(super) fn name_of(&self, group: GroupId) -> String {
         self.context.metadata.read().name_of(group)
@@ -54,7 +50,7 @@ impl Cluster {
             state_version: main.state_version(),
             known_state_version: main.known_version(),
             clock_ms: env::unix_millis(),
-            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
             role: role_of(&status),
             term: core.hard_state.term.0,
             leader: core.leader.map(|leader| leader.0),

@@ -2,15 +2,12 @@
 //!
 //! It consists of the length of a header (8 bytes, little-endian), the header, and the state.
 
-use std::{
-    io::{self, Read as _, Write},
-    sync::Arc,
-};
+use std::io::{self, Read as _, Write};
 
 use bytes::Bytes;
 
 use crate::{
-    client::{Connection, Download},
+    client::Connection,
     consensus::EntryId,
     env::sync::Mutex,
     group::GroupId,
@@ -32,13 +29,13 @@ pub(super) fn write(Export { last, membership, write }: Export, output: &mut dyn
 /// Asks another server for a state, and reads the header. The state is read when the returned value writes it. The arguments are
 /// those of [`RepairRequest::State`].
 pub(super) fn fetch(
-    connection: Arc<Connection>,
+    connection: &Connection,
     group: GroupId,
     at_least: u64,
     is_chosen: bool,
 ) -> io::Result<Export> {
     let mut download =
-        Download::of(connection, &Request::Repair(RepairRequest::State { group, at_least, is_chosen }))?;
+        connection.download(&Request::Repair(RepairRequest::State { group, at_least, is_chosen }))?;
     let (mut length, mut header) = ([0; 8], Vec::new());
     download.read_exact(&mut length)?;
     download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;

@@ -12,7 +12,7 @@
 //! A server may still run an older program then, for example if it was rolled back after its answer. It stops at the
 //! entry, or at a later snapshot, before it applies anything of the new version.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use super::{Cluster, PROBE_TIMEOUT};
 use crate::{
@@ -36,7 +36,7 @@ impl Cluster {
 
     /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason if that is
     /// not the latest version of this program for one of them.
-    pub(super) async fn upgrade(self: Arc<Self>) -> Option<String> {
+    pub(super) async fn upgrade(&self) -> Option<String> {
         // A server that was just started may not have applied the command yet that has switched to the version.
         if !self.refresh().await {
             return Some("the metadata have no leader".to_owned());

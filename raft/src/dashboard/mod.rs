@@ -14,7 +14,6 @@ mod pages;
 mod view;
 
 use std::{
-    collections::BTreeMap,
     io,
     net::{SocketAddr, TcpListener},
     panic::{AssertUnwindSafe, catch_unwind},
@@ -26,28 +25,7 @@ use mio::Waker;
 use slog::{Logger, error, warn};
 
 use self::{http::Response, http_server::HttpServer, pages::Pages};
-use crate::{
-    consensus::NodeId,
-    protocol::{GroupOverview, ServerReport},
-};
-
-/// The source of the data that the page shows.
-pub(crate) trait DataSource: Send + Sync + 'static {
-    /// Returns the report of this server.
-    fn report(&self) -> ServerReport;
-
-    /// Returns the addresses of all servers of the cluster.
-    fn addresses(&self) -> BTreeMap<NodeId, String>;
-
-    /// Requests the report of the server at `address`. Does not block. `on_report` is called with the report or an error
-    /// message.
-    fn request_report(&self, address: &str, on_report: Box<dyn FnOnce(Result<ServerReport, String>) + Send>);
-
-    fn groups(&self) -> Vec<GroupOverview>;
-
-    /// Returns the metrics page for Prometheus.
-    fn metrics(&self) -> String;
-}
+use crate::cluster::Cluster;
 
 /// A running dashboard. Dropping it stops it.
 pub(crate) struct Dashboard {
@@ -57,11 +35,7 @@ pub(crate) struct Dashboard {
 }
 
 impl Dashboard {
-    pub(crate) fn start(
-        listener: TcpListener,
-        cluster: Arc<dyn DataSource>,
-        logger: Logger,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(listener: TcpListener, cluster: Arc<Cluster>, logger: Logger) -> io::Result<Self> {
         let address = listener.local_addr()?;
         if !address.ip().to_canonical().is_loopback() {
             warn!(

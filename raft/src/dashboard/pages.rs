@@ -5,11 +5,11 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    DataSource,
     http::{Request, Response},
     view::View,
 };
 use crate::{
+    cluster::Cluster,
     env::{Instant, random_u64},
     health::Condition,
     metrics,
@@ -30,14 +30,14 @@ const WATCHED: Duration = Duration::from_secs(7);
 
 /// Serves all pages.
 pub(super) struct Pages {
-    cluster: Arc<dyn DataSource>,
+    cluster: Arc<Cluster>,
     view: View,
     /// The last contents of the page, and when they were computed.
     shown: Option<(Instant, Bytes)>,
 }
 
 impl Pages {
-    pub(super) fn new(cluster: Arc<dyn DataSource>) -> Self {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         Self { view: View::new(Arc::clone(&cluster)), cluster, shown: None }
     }
 
@@ -66,7 +66,7 @@ impl Pages {
             "/status.json" => json(serde_json::to_vec(&self.view.status()).unwrap_or_default().into()),
             "/metrics" => Response {
                 content_type: metrics::CONTENT_TYPE,
-                ..Response::text("200 OK", self.cluster.metrics())
+                ..Response::text("200 OK", self.cluster.metrics.render())
             },
             _ => Response::text(
                 "404 Not Found",
@@ -96,7 +96,7 @@ impl Pages {
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         // A server that is the only one in its cluster may have no address.
         let is_server = || {
-            let addresses = self.cluster.addresses();
+            let addresses = self.cluster.context.metadata.addresses();
             !name.is_empty() && addresses.values().any(|address| name_of(address).eq_ignore_ascii_case(name))
         };
         is_address || name.eq_ignore_ascii_case("localhost") || is_server()

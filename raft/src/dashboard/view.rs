@@ -4,15 +4,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::Serialize;
 
-use super::{
-    DataSource,
-    history::{History, Point, STEP, Work},
-};
+use super::history::{History, Point, STEP, Work};
 use crate::{
-    client::{Health, ServerStatus},
+    client::{Health, ServerStatus, report_in},
+    cluster::Cluster,
     consensus::NodeId,
     env::{Instant, sync::Mutex, unix_millis},
-    protocol::{EventReport, GroupOverview, ServerReport},
+    group::GroupId,
+    protocol::{EventReport, GroupOverview, Request, ServerReport},
     runtime::Totals,
 };
 
@@ -30,7 +29,7 @@ const SAME_EVENT_MS: u64 = 10_000;
 
 /// Collects the reports of all servers.
 pub(super) struct View {
-    cluster: Arc<dyn DataSource>,
+    cluster: Arc<Cluster>,
     /// The node id of this server.
     own: u64,
     /// The state of the servers. Other threads update it when answers arrive.
@@ -60,7 +59,7 @@ pub(super) struct Shown {
     #[serde(flatten)]
     status: Status,
     events: Vec<ShownEvent>,
-    groups: Vec<ShownGroup>,
+    groups: Vec<GroupOverview>,
     /// The number of all groups, including those that are not shown.
     group_count: usize,
     /// The points of the history, each as `[clock_ms, [commands, queries, median_ms, slowest_ms]]`. Arrays keep the
@@ -101,17 +100,8 @@ struct ShownEvent {
     servers: Vec<u64>,
 }
 
-#[derive(Serialize)]
-struct ShownGroup {
-    name: String,
-    leader: Option<String>,
-    servers: Vec<String>,
-    applied: Option<u64>,
-    is_moving: bool,
-}
-
 impl View {
-    pub(super) fn new(cluster: Arc<dyn DataSource>) -> Self {
+    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
         let own = cluster.report().node;
         Self {
             cluster,
@@ -133,15 +123,19 @@ impl View {
         } else if !is_watched {
             return;
         }
-        let addresses = self.cluster.addresses();
+        let addresses = self.cluster.context.metadata.addresses();
         self.known.lock().retain(|node, _| addresses.contains_key(&NodeId(*node)));
         // The numbers of the servers can be compared only if they are from the same moment.
         let own = self.cluster.report();
         self.known.lock().entry(self.own).or_default().note(Ok(own));
         for (NodeId(node), address) in addresses.into_iter().filter(|(node, _)| node.0 != self.own) {
-            let known = Arc::clone(&self.known);
-            let note = move |answer| known.lock().entry(node).or_default().note(answer);
-            self.cluster.request_report(&address, Box::new(note));
+            let (known, connection) = (Arc::clone(&self.known), self.cluster.pool.to(&address));
+            // This does not block.
+            connection.send(&Request::Report).on_done(move |outcome| {
+                let response = outcome.applied().ok_or_else(|| connection.last_error().to_string());
+                let answer = response.and_then(report_in);
+                known.lock().entry(node).or_default().note(answer);
+            });
         }
     }
 
@@ -172,7 +166,7 @@ impl View {
             report: Some((Instant::now(), self.cluster.report())),
             trouble: None,
         });
-        let addresses = self.cluster.addresses().into_iter();
+        let addresses = self.cluster.context.metadata.addresses().into_iter();
         addresses
             .map(|(NodeId(node), address)| known.remove(&node).unwrap_or_default().shown(node, address))
             .collect()
@@ -187,7 +181,7 @@ impl View {
     pub(super) fn shown(&self) -> Shown {
         let mut servers = self.servers();
         let events = events(servers.iter_mut().filter_map(|server| server.report.as_mut()));
-        let groups = self.cluster.groups();
+        let groups = self.cluster.overview(GroupId::MAIN, usize::MAX);
         let (group_count, history) = (groups.len(), self.history.points().iter().map(numbers).collect());
         Shown {
             clock_ms: unix_millis(),
@@ -258,15 +252,12 @@ fn events<'a>(reports: impl Iterator<Item = &'a mut ServerReport>) -> Vec<ShownE
     shown.split_off(shown.len().saturating_sub(EVENTS_MAX))
 }
 
-fn shown_groups(mut groups: Vec<GroupOverview>) -> Vec<ShownGroup> {
+fn shown_groups(mut groups: Vec<GroupOverview>) -> Vec<GroupOverview> {
     let needs_attention =
         |group: &GroupOverview| group.is_moving || (group.applied.is_some() && group.leader.is_none());
     groups.sort_by_key(|group| (!needs_attention(group), std::cmp::Reverse(group.applied)));
-    let shown = |group: GroupOverview| {
-        let GroupOverview { name, leader, servers, applied, is_moving, .. } = group;
-        ShownGroup { name, leader, servers, applied, is_moving }
-    };
-    groups.into_iter().take(GROUPS_MAX).map(shown).collect()
+    groups.truncate(GROUPS_MAX);
+    groups
 }
 
 #[cfg(test)]

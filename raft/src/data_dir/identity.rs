@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::meta_file;
 use crate::{
     env,
-    error::ServerError,
     metadata::{Admission, InitialMembers},
     storage::FileSystem,
 };
@@ -49,35 +48,4 @@ impl IdentityFile {
     pub(super) fn write(&self, files: &dyn FileSystem, directory: &Path) -> io::Result<()> {
         meta_file::write(files, &directory.join("identity"), self)
     }
-}
-
-/// What the file `identity` says about a directory that is not opened.
-pub(crate) enum Identity {
-    Member {
-        admission: Admission,
-        /// The random number that identifies the directory.
-        store: u64,
-        /// The id of its log. `None` until the log was created.
-        log: Option<u64>,
-    },
-    /// The server does not belong to a cluster.
-    NoMember,
-    /// The file is damaged, or it is missing although there is a log.
-    Damaged(String),
-}
-
-/// Reads the identity of the server whose directory is at `path`. Does not change anything.
-///
-/// # Errors
-/// [`ServerError`] if the file cannot be read, or was written by a later version.
-pub(crate) fn read_identity(files: &dyn FileSystem, path: &Path) -> Result<Identity, ServerError> {
-    Ok(match meta_file::read(files, &path.join("identity")) {
-        Ok(Some(IdentityFile { stage: Stage::Member { admission, log }, store, .. })) => {
-            Identity::Member { admission, store, log }
-        }
-        Ok(Some(_)) => Identity::NoMember,
-        Ok(None) => Identity::Damaged(format!("the file `identity` in {} is missing", path.display())),
-        Err(ServerError::Damaged(file)) => Identity::Damaged(format!("{} is damaged", file.display())),
-        Err(error) => return Err(error),
-    })
 }

@@ -24,12 +24,17 @@ pub(crate) fn read<T: DeserializeOwned>(
 ) -> Result<Option<T>, ServerError> {
     let directory = || path.parent().unwrap_or(path).to_owned();
     let value = match copies(files, path) {
-        Ok([first, second]) => first.or(second).ok_or_else(|| ServerError::Damaged(path.to_owned()))?,
+        Ok([first, second]) => {
+            first.or(second).ok_or_else(|| ServerError::Damaged(format!("{} is damaged", path.display())))?
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(ServerError::Directory { path: directory(), source }),
     };
     // The checksum is right, so another release has written these bytes.
-    codec::decode(&value).map(Some).map_err(|_| ServerError::Newer(directory()))
+    let newer = || {
+        format!("a later version of this program has written to {}: run that version", directory().display())
+    };
+    codec::decode(&value).map(Some).map_err(|_| ServerError::ProgramTooOld(newer()))
 }
 
 /// Replaces the file at `path`. The new value is durable when this returns.

@@ -32,7 +32,7 @@ pub(crate) use self::predecessor::example;
 pub use self::restored::RestoredClusterError;
 pub(crate) use self::{
     applying::{AbortTracker, Applying, Call, Method},
-    identity::{Identity, IdentityFile, Stage, read_identity},
+    identity::{IdentityFile, Stage},
     predecessor::{Predecessor, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,
     skips::Skips,
@@ -74,7 +74,10 @@ impl DataDir {
         files.create_directories(&path.join("arriving")).map_err(failed)?;
         let lock = files.lock(&path.join("lock")).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {
-                ServerError::InUse(path.clone())
+                ServerError::Config(format!(
+                    "another process uses the directory {}: each server needs one of its own",
+                    path.display()
+                ))
             } else {
                 failed(error)
             }
@@ -83,7 +86,10 @@ impl DataDir {
             Some(identity) => identity,
             // If the file is missing but there is a log, the server must not start as a new one.
             None if files.list(&path).map_err(failed)?.contains(&PathBuf::from("log")) => {
-                return Err(ServerError::IdentityMissing(path));
+                return Err(ServerError::Damaged(format!(
+                    "{} holds a log, but no file `identity`: restore that file if you can",
+                    path.display()
+                )));
             }
             None => {
                 let identity = IdentityFile::new();
@@ -174,7 +180,10 @@ impl DataDir {
         let Stage::Member { admission, log } = self.identity.stage.clone() else { return Ok(()) };
         match log {
             None => self.set_stage(Stage::Member { admission, log: Some(opened) }),
-            Some(log) if log != opened => Err(ServerError::LogReplaced(self.join("log"))),
+            Some(log) if log != opened => Err(ServerError::Damaged(format!(
+                "the log in {} is not the one that this server had: its data are lost",
+                self.join("log").display()
+            ))),
             Some(_) => Ok(()),
         }
     }
@@ -204,7 +213,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || DataDir::open(crate::env::file_system(), &directory.path().join("1"));
         let mut first = open().unwrap();
-        assert!(matches!(open(), Err(ServerError::InUse(_))));
+        assert!(matches!(open(), Err(ServerError::Config(_))));
         first.set_stage(Stage::Removed).unwrap();
         let identity = first.identity().clone();
         drop(first);
@@ -235,9 +244,9 @@ mod tests {
             assert!(matches!(open(), Err(ServerError::Damaged(_))), "byte {at}");
         }
         fs::write(&identity, meta_file::contents(&[2, 1, 2, 3])).unwrap();
-        assert!(matches!(open(), Err(ServerError::Newer(_))));
+        assert!(matches!(open(), Err(ServerError::ProgramTooOld(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();
-        assert!(matches!(open(), Err(ServerError::IdentityMissing(_))));
+        assert!(matches!(open(), Err(ServerError::Damaged(_))));
     }
 }

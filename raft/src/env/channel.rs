@@ -157,9 +157,3 @@ impl<T> Clone for Sender<T> {
         Self(self.0.clone(), self.1.clone())
     }
 }
-
-impl<T> Clone for Receiver<T> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone(), self.1.clone())
-    }
-}

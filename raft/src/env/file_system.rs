@@ -5,13 +5,20 @@
 //! file system may lose anything that these guarantees do not cover.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::{Arc, OnceLock, Weak},
     thread,
     time::Duration,
 };
+
+use parking_lot::Mutex;
+
+/// A directory stays open while a file in it is locked. A log can wait for a free descriptor before it creates a file, but not
+/// between a change and the sync of its directory.
+static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new(BTreeMap::new());
 
 /// The number of attempts to take a lock, and the time between two of them.
 const LOCK_ATTEMPTS: u32 = 50;
@@ -257,6 +264,12 @@ pub(crate) fn sync_directories_above(
     Ok(())
 }
 
+/// Returns whether the process or the whole system has run out of file descriptors.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    // ENFILE and EMFILE. `ErrorKind` has no names for them, but their numbers are the same on all Unix systems.
+    matches!(error.raw_os_error(), Some(23 | 24))
+}
+
 /// The file system of the operating system. It creates files with the mode 600, and directories with 700.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalFileSystem;
@@ -305,7 +318,13 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        fs::File::open(path)?.sync_all()
+        match fs::File::open(path) {
+            Err(error) if is_out_of_descriptors(&error) => {
+                let open = LOCKED_DIRECTORIES.lock().get(path).and_then(Weak::upgrade);
+                open.ok_or(error)?.sync_all()
+            }
+            opened => opened?.sync_all(),
+        }
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
@@ -321,7 +340,11 @@ impl FileSystem for LocalFileSystem {
             }
             thread::sleep(LOCK_PAUSE);
         }
-        Ok(Box::new(file))
+        let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let (open, mut locked) = (Arc::new(fs::File::open(directory)?), LOCKED_DIRECTORIES.lock());
+        locked.retain(|_, open| open.strong_count() > 0);
+        locked.insert(directory.to_owned(), Arc::downgrade(&open));
+        Ok(Box::new((file, open)))
     }
 
     fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
@@ -429,5 +452,33 @@ mod tests {
             drop(held);
         });
         assert!(LocalFileSystem.lock(&path).is_ok());
+    }
+
+    /// The test uses up all file descriptors, so it runs in a process of its own. Otherwise, other tests would fail.
+    #[test]
+    fn a_locked_directory_is_synced_although_no_descriptor_is_left() {
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        const CHILD: &str = "QUORATE_TEST_WITHOUT_DESCRIPTORS";
+        if std::env::var_os(CHILD).is_none() {
+            let (_, module) = module_path!().split_once("::").unwrap();
+            let name = format!("{module}::a_locked_directory_is_synced_although_no_descriptor_is_left");
+            let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+            let output = child.args([&name, "--exact", "--nocapture"]).env(CHILD, "1").output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "no test is called {name}");
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let files = LocalFileSystem;
+        let log = directory.path().join("log");
+        fs::create_dir(&log).unwrap();
+        let _locks = [directory.path(), &log].map(|locked| files.lock(&locked.join("lock")).unwrap());
+        let limit = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: Some(64), ..limit }).unwrap();
+        let taken: Vec<_> = std::iter::from_fn(|| fs::File::open(directory.path()).ok()).collect();
+        assert!(!taken.is_empty());
+
+        files.sync_directory(directory.path()).unwrap();
+        files.sync_directory(&log).unwrap();
     }
 }

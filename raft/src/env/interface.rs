@@ -51,9 +51,6 @@ pub trait Env {
     /// Blocks for `duration`.
     fn sleep(&self, duration: Duration);
 
-    /// Lets other threads run, and some time pass.
-    fn yield_now(&self);
-
     /// Blocks like [`std::thread::park_timeout`].
     fn park(&self, timeout: Option<Duration>);
 

@@ -15,7 +15,7 @@
 )]
 
 pub mod channel;
-mod descriptor_reserve;
+
 mod file_system;
 pub mod fs;
 mod interface;
@@ -37,7 +37,7 @@ use std::{
 use rand::{TryRngCore as _, rngs::OsRng};
 
 pub(crate) use self::{
-    descriptor_reserve::is_out_of_descriptors,
+    file_system::is_out_of_descriptors,
     file_system::sync_directories_above,
     local::{PerProcess, PerThread, per_thread},
     signals::Signals,
@@ -81,7 +81,7 @@ pub fn random_u64() -> u64 {
 pub fn file_system() -> Arc<dyn FileSystem> {
     match simulated() {
         Some(env) => env.file_system(),
-        None => Arc::new(descriptor_reserve::ReservingFileSystem::default()),
+        None => Arc::new(LocalFileSystem),
     }
 }
 

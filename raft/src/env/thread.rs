@@ -15,12 +15,6 @@ use super::{
     simulated,
 };
 
-/// Starts a thread with a name.
-#[derive(Default, Debug)]
-pub struct Builder {
-    name: String,
-}
-
 /// Waits for the end of a thread. Dropping it detaches the thread.
 #[derive(Debug)]
 pub struct JoinHandle<T> {
@@ -52,47 +46,32 @@ enum RealOrSimulated<T> {
     Simulated(u64),
 }
 
-impl Builder {
-    /// Creates a builder for a thread without a name.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
+/// Starts a thread. Debuggers and the messages of panics show its name.
+///
+/// # Errors
+/// Returns the error of the operating system.
+pub fn spawn<T: Send + 'static>(
+    name: impl Into<String>,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    // Boxed, so that the code below is compiled once for each type of result, and not for each closure.
+    spawn_boxed(name.into(), Box::new(body))
+}
 
-    /// Sets the name, which debuggers and the messages of panics show.
-    #[must_use]
-    pub fn name(self, name: String) -> Self {
-        Self { name }
-    }
-
-    /// Starts the thread.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
-    pub fn spawn<T: Send + 'static>(
-        self,
-        body: impl FnOnce() -> T + Send + 'static,
-    ) -> io::Result<JoinHandle<T>> {
-        // Boxed, so that the code below is compiled once for each type of result, and not for each closure.
-        self.spawn_boxed(Box::new(body))
-    }
-
-    fn spawn_boxed<T: Send + 'static>(
-        self,
-        body: Box<dyn FnOnce() -> T + Send>,
-    ) -> io::Result<JoinHandle<T>> {
-        let Some(env) = simulated() else {
-            let handle = real::Builder::new().name(self.name).spawn(body)?;
-            return Ok(JoinHandle {
-                thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
-                end: End::Real(handle),
-            });
-        };
-        let (sender, result) = bounded(1);
-        let id =
-            env.spawn(self.name, Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(body))))))?;
-        Ok(JoinHandle { thread: Thread(RealOrSimulated::Simulated(id)), end: End::Simulated(result) })
-    }
+fn spawn_boxed<T: Send + 'static>(
+    name: String,
+    body: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<JoinHandle<T>> {
+    let Some(env) = simulated() else {
+        let handle = real::Builder::new().name(name).spawn(body)?;
+        return Ok(JoinHandle {
+            thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
+            end: End::Real(handle),
+        });
+    };
+    let (sender, result) = bounded(1);
+    let id = env.spawn(name, Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(body))))))?;
+    Ok(JoinHandle { thread: Thread(RealOrSimulated::Simulated(id)), end: End::Simulated(result) })
 }
 
 impl<T> JoinHandle<T> {
@@ -104,15 +83,6 @@ impl<T> JoinHandle<T> {
         match self.end {
             End::Real(handle) => handle.join(),
             End::Simulated(result) => result.recv().unwrap_or_else(|never_ran| Err(Box::new(never_ran))),
-        }
-    }
-
-    /// Returns whether the thread has ended.
-    #[must_use]
-    pub fn is_finished(&self) -> bool {
-        match &self.end {
-            End::Real(handle) => handle.is_finished(),
-            End::Simulated(result) => !result.is_empty(),
         }
     }
 
@@ -182,14 +152,6 @@ pub fn park_timeout(timeout: Duration) {
     match simulated() {
         Some(env) => env.park(Some(timeout)),
         None => real::park_timeout(timeout),
-    }
-}
-
-/// Lets other threads run.
-pub fn yield_now() {
-    match simulated() {
-        Some(env) => env.yield_now(),
-        None => real::yield_now(),
     }
 }
 

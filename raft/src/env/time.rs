@@ -33,12 +33,6 @@ impl Instant {
         Self::now() - *self
     }
 
-    /// Returns a later instant, or `None` if it cannot be represented.
-    #[must_use]
-    pub fn checked_add(&self, duration: Duration) -> Option<Self> {
-        self.0.checked_add(duration).map(Self)
-    }
-
     /// Returns an earlier instant, or `None` if it cannot be represented.
     #[must_use]
     pub fn checked_sub(&self, duration: Duration) -> Option<Self> {

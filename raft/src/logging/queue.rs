@@ -156,9 +156,9 @@ impl Queue {
             self.on_dropped(&mut state);
         }
         if !state.has_thread {
-            let (own, thread) = (Arc::clone(self), thread::Builder::new().name("quorate-log".to_owned()));
+            let own = Arc::clone(self);
             // If there is no thread, the next line tries again.
-            state.has_thread = thread.spawn(move || own.run()).is_ok();
+            state.has_thread = thread::spawn("quorate-log", move || own.run()).is_ok();
             ACTIVE.get().lock().extend(state.has_thread.then(|| Arc::clone(self)));
         }
     }

@@ -23,7 +23,7 @@ pub(crate) struct MemberTable {
 }
 
 /// A server in the table.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// The address that it has registered last. Empty if it has none, or if another server has registered it since.
     pub(crate) address: String,
@@ -43,9 +43,10 @@ pub(crate) struct Member {
 }
 
 /// The relation of a server to the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum MemberState {
     /// It is new, and gets its role when it has caught up.
+    #[default]
     Joining,
     /// It is being promoted or demoted, and the group of the metadata may still have it in the other role.
     Changing,
@@ -121,17 +122,8 @@ impl NewMember {
 }
 
 impl Member {
-    const fn new(address: String, store: u64, state: MemberState) -> Self {
-        Self {
-            address,
-            store,
-            state,
-            is_learner: false,
-            generation: 0,
-            is_lost: false,
-            replaces: None,
-            versions: BTreeMap::new(),
-        }
+    fn new(address: String, store: u64, state: MemberState) -> Self {
+        Self { address, store, state, ..Self::default() }
     }
 
     /// Returns whether it is a voter that is not being removed or demoted.
@@ -216,11 +208,6 @@ impl MemberTable {
             joining: joining.map(|(node, member)| (*node, member.replaces)).collect(),
             learners: learners.map(|node| node.0).collect(),
         }
-    }
-
-    /// Returns the address of each server by its node id.
-    pub(crate) fn addresses(&self) -> BTreeMap<u64, String> {
-        self.members.iter().map(|(node, member)| (*node, member.address.clone())).collect()
     }
 
     /// Returns the nodes that were removed.

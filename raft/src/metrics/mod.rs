@@ -60,7 +60,7 @@ use crate::{consensus::NodeId, env::sync::Mutex};
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The metrics of a node. Clones refer to the same node.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Metrics {
     node: NodeId,
     sources: Sources,
@@ -113,11 +113,5 @@ impl Collector for Sources {
 impl fmt::Debug for Sources {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sources").field("added", &self.added.lock().len()).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Metrics").field("node", &self.node).field("sources", &self.sources).finish()
     }
 }

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Request};
+use crate::typed::CallError;
 use crate::{
     group::GroupId,
-    runtime::{Consistency, Refusal, RefusalReason},
+    runtime::{Consistency, RefusalReason},
     sessions::SessionResponse,
     transport::tcp::Role,
 };
@@ -87,7 +88,7 @@ pub(crate) struct Routing {
     pub(crate) leads: bool,
 }
 
-/// The encoded form of the [`RefusalReason`]s of commands and reads.
+/// Why a server refuses a request: what its node has said about a command or a read, or a reason of its own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Reason {
     NoLeader,
@@ -173,14 +174,14 @@ impl From<RefusalReason> for Reason {
             RefusalReason::ReadTimeout => Self::ReadTimeout,
             RefusalReason::Stopped => Self::Stopped,
             RefusalReason::VersionPending => Self::VersionPending,
-            RefusalReason::GroupRemoved => Self::GroupRemoved,
+
             RefusalReason::StateMachineFailed { index } => Self::StateMachineFailed { index },
             _ => Self::RefusedByLeader,
         }
     }
 }
 
-impl From<Reason> for Refusal {
+impl From<Reason> for CallError {
     fn from(reason: Reason) -> Self {
         let number = |number| usize::try_from(number).unwrap_or(usize::MAX);
         let reason = match reason {
@@ -198,10 +199,10 @@ impl From<Reason> for Refusal {
             Reason::ReadTimeout => RefusalReason::ReadTimeout,
             Reason::Stopped => RefusalReason::Stopped,
             Reason::VersionPending => RefusalReason::VersionPending,
-            Reason::GroupRemoved => RefusalReason::GroupRemoved,
+            Reason::GroupRemoved => return Self::GroupRemoved,
             Reason::StateMachineFailed { index } => RefusalReason::StateMachineFailed { index },
-            Reason::Forbidden { needs } => RefusalReason::Forbidden { needs },
+            Reason::Forbidden { needs } => return Self::Forbidden { needs },
         };
-        Self { reason, leader: None }
+        Self::refused(reason)
     }
 }

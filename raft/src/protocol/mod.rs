@@ -63,17 +63,12 @@ pub(crate) enum Request {
     /// caller chooses a random `id` for each operation, so that the server can distinguish it from an earlier one of the
     /// same kind.
     Admin { id: u64, request: AdminRequest },
-    /// Begins a backup of the whole cluster. Answered by [`Response::Download`].
+    /// Begins a backup of the whole cluster. Answered by [`Response::Chunk`]s.
     Backup,
-    /// Fetches the next chunk of a download, or the same one again. The first chunk has the number 1. Answered by
-    /// [`Response::Chunk`].
-    FetchChunk { download: u64, chunk: u64 },
     /// Exchanges the states in the bootstrap of a cluster, and the times of the clocks. `from` is the address of the
     /// server that sends this. Answered by [`Response::Bootstrap`].
     Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
     /// Registers the sender in the table of members. Answered by [`Response::Admitted`].
-    ///
-    /// A member sends this too, if it has moved or may have been removed.
     Join { new_member: NewMember, clock_ms: u64 },
     /// Asks which versions of these groups' states the server supports and needs. Answered by [`Response::Versions`].
     Versions(Vec<GroupId>),
@@ -89,14 +84,13 @@ pub(crate) enum Request {
     /// [`Response::Committed`] when the earlier commands are decided.
     Pause { millis: u32 },
     /// Copies the current states of these groups, which must have replicas on the server. Answered by
-    /// [`Response::Exported`].
+    /// [`Response::Chunk`]s with the last index in each state (8 bytes, little-endian), and then the states.
     Export(Vec<GroupId>),
-    /// Ends a download, whether it is complete or not. Answered by [`Response::Done`].
-    EndDownload(u64),
     /// A step of the comparison `id` of a group's replicas, for the server with the node id `server`. Answered by
     /// [`Response::Digest`].
     Digest { group: GroupId, server: u64, id: u64, request: DigestRequest },
-    /// Tells the address of `server`, the sender, and asks which server has received it. Answered by [`Response::Located`].
+    /// Tells the address of `server`, the sender, and asks which server has received it. Answered by [`Response::Located`],
+    /// or by [`Response::Removed`].
     Locate { server: u64, address: String },
     /// Asks for a part of the server's log, for a server whose own copy is damaged.
     Repair(RepairRequest),
@@ -139,12 +133,8 @@ pub(crate) enum Response {
     Report(Bytes),
     /// The groups, each with the number of entries that the leader has applied since its start.
     LedGroups(Vec<(GroupId, u64)>),
-    /// The data are too large for one response. The caller must fetch them in chunks, with this number.
-    Download(u64),
-    Chunk {
-        bytes: Bytes,
-        is_last: bool,
-    },
+    /// The next part of a download. More responses follow with the same id, up to [`Done`](Self::Done) or [`Failed`](Self::Failed).
+    Chunk(Bytes),
     Bootstrap {
         state: BootstrapState,
         clock_ms: u64,
@@ -161,11 +151,6 @@ pub(crate) enum Response {
     Obstacles(Vec<Option<Reason>>),
     /// The commit index of each replica of the server.
     Committed(Vec<(GroupId, u64)>),
-    /// The states can be fetched with the number `download`. Each contains the log of its group up to its index.
-    Exported {
-        download: u64,
-        indexes: Vec<u64>,
-    },
     Digest(DigestResponse),
     /// The node id of the responder, and the addresses that it knows of all servers, including its own.
     Located {

@@ -33,13 +33,9 @@ impl Request {
             Self::Admin { request, .. } => of_operation(request),
             Self::Digest { request, .. } => of_digest_step(request),
             Self::FindGroup { .. } => Client,
-            Self::FindServer(_)
-            | Self::Report
-            | Self::ListGroups { .. }
-            | Self::LedGroups
-            | Self::Backup
-            | Self::FetchChunk { .. }
-            | Self::EndDownload(_) => Admin,
+            Self::FindServer(_) | Self::Report | Self::ListGroups { .. } | Self::LedGroups | Self::Backup => {
+                Admin
+            }
             Self::Bootstrap { .. }
             | Self::Join { .. }
             | Self::Versions(_)

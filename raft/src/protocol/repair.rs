@@ -13,7 +13,7 @@ pub(crate) enum RepairRequest {
     /// end earlier.
     Entries { group: GroupId, first: u64, last: u64 },
     /// Begins a copy of a state that contains the entries up to `at_least`. Answered by
-    /// [`Response::Download`](super::Response::Download). If an operator has chosen this state as the right one, the server first makes it
+    /// [`Response::Chunk`](super::Response::Chunk)s. If an operator has chosen this state as the right one, the server first makes it
     /// its own snapshot.
     State { group: GroupId, at_least: u64, is_chosen: bool },
 }

@@ -12,12 +12,16 @@ use crate::{
     consensus::{
         Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
     },
-    data_dir::{Identity, Skips, metadata_command, read_identity, read_metadata},
+    data_dir::{Skips, metadata_command, read_metadata},
     env::{file_system, fs},
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::is_checkpoint_marker,
     storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
+};
+use crate::{
+    data_dir::{IdentityFile, Stage, meta_file},
+    error::ServerError,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -95,19 +99,21 @@ pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryErr
     // The path must stay valid if the working directory changes before a plan is executed.
     let directory = &fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
     let files = file_system();
-    let found = read_identity(&*files, directory)?;
+    let found = meta_file::read(&*files, &directory.join("identity"));
     let names = files.list(directory).map_err(|source| RecoveryError::read(directory, source))?;
     if !names.contains(&PathBuf::from("log")) {
         return Err(RecoveryError::NoMember(directory.to_owned()));
     }
     let (server, expected, damage) = match found {
-        Identity::Member { admission, store, log } => {
+        Ok(Some(IdentityFile { stage: Stage::Member { admission, log }, store, .. })) => {
             let (cluster, node) = (admission.initial_members.cluster(), admission.node());
             let initial_members = admission.initial_members;
             (Some(ServerIdentity { cluster, node, store, initial_members }), log, None)
         }
-        Identity::NoMember => return Err(RecoveryError::NoMember(directory.to_owned())),
-        Identity::Damaged(damage) => (None, None, Some(damage)),
+        Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
+        Ok(None) => (None, None, Some(format!("the file `identity` in {} is missing", directory.display()))),
+        Err(ServerError::Damaged(damage)) => (None, None, Some(damage)),
+        Err(error) => return Err(error.into()),
     };
     let mut report =
         DataDirReport { directory: directory.to_owned(), server, log: None, groups: BTreeMap::new(), damage };

@@ -5,28 +5,17 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use prometheus_client::metrics::counter::Counter;
+
 use crate::metrics::{MetricSource, Page};
 
 #[derive(Default)]
 pub(crate) struct RepairMetrics {
     pub(crate) damaged_groups: AtomicU64,
-    pub(super) entries_repaired: Count,
-    pub(super) entries_discarded: Count,
-    pub(crate) snapshots_repaired: Count,
-    pub(crate) scrubbed_bytes: Count,
-}
-
-#[derive(Default)]
-pub(crate) struct Count(AtomicU64);
-
-impl Count {
-    pub(crate) fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(super) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
+    pub(super) entries_repaired: Counter,
+    pub(super) entries_discarded: Counter,
+    pub(crate) snapshots_repaired: Counter,
+    pub(crate) scrubbed_bytes: Counter,
 }
 
 impl MetricSource for Arc<RepairMetrics> {

@@ -233,7 +233,7 @@ impl Repairer {
         entries.truncate((first..).zip(&entries).take_while(is_own).count());
         let last = entries.last().ok_or_else(|| io::Error::other("it has another entry now"))?.id.index;
         log.replace_entries(reader, &entries).map_err(io::Error::other)?;
-        self.metrics.entries_repaired.add(entries.len() as u64);
+        self.metrics.entries_repaired.inc_by(entries.len() as u64);
         Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
     }
 
@@ -261,7 +261,7 @@ impl Repairer {
             entries.extend(fetched);
         }
         log.replace_snapshot(reader, last, membership, write, entries).map_err(io::Error::other)?;
-        self.metrics.snapshots_repaired.add(1);
+        self.metrics.snapshots_repaired.inc_by(1);
         Ok(format!("a snapshot up to entry {} was", last.index))
     }
 
@@ -330,7 +330,7 @@ impl Repairer {
                     .to_owned()
             }
         };
-        self.metrics.entries_discarded.add(last - first + 1);
+        self.metrics.entries_discarded.inc_by(last - first + 1);
         let entries = describe_entries(first, last);
         warn!(
             self.conditions.logger(),

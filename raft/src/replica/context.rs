@@ -14,7 +14,7 @@ use crate::{
     runtime::{Host, Options},
     sessions::SystemState,
     storage::DiskLog,
-    transport::{TcpTransport, Transport, tcp::TcpSender},
+    transport::{TcpTransport, Transport},
     typed::States,
     util::blocking_pool::BlockingPool,
 };
@@ -133,56 +133,17 @@ impl ServerContext {
     pub(crate) fn initial_members_of(&self, group: GroupId) -> Option<Membership> {
         self.spec(group).map(|spec| spec.initial_members)
     }
-
-    pub(crate) fn network(&self, group: GroupId) -> Network {
-        let tcp = self.transport.as_ref().map(|transport| transport.sender_of(group));
-        tcp.map_or(Network::Disconnected(group), Network::Tcp)
-    }
 }
 
-/// The network of a server. `Disconnected` is for a server that is alone and does not listen for others.
-pub(crate) enum Network {
-    Tcp(TcpSender),
-    Disconnected(GroupId),
-}
+/// The network of a group on a server that is alone, and does not listen for others.
+pub(super) struct NoNetwork(pub(super) GroupId);
 
-impl Transport for Network {
+impl Transport for NoNetwork {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
-        self.enqueue(messages);
-        self.flush();
-    }
-
-    fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
-        match self {
-            Self::Tcp(sender) => sender.enqueue(messages),
-            Self::Disconnected(_) => messages.clear(),
-        }
-    }
-
-    fn flush(&mut self) {
-        if let Self::Tcp(sender) = self {
-            sender.flush();
-        }
-    }
-
-    fn max_message_bytes(&self) -> usize {
-        match self {
-            Self::Tcp(sender) => sender.max_message_bytes(),
-            Self::Disconnected(_) => usize::MAX,
-        }
+        messages.clear();
     }
 
     fn group(&self) -> GroupId {
-        match self {
-            Self::Tcp(sender) => sender.group(),
-            Self::Disconnected(group) => *group,
-        }
-    }
-
-    fn max_descriptors(&self) -> usize {
-        match self {
-            Self::Tcp(sender) => sender.max_descriptors(),
-            Self::Disconnected(_) => 0,
-        }
+        self.0
     }
 }

@@ -1,12 +1,10 @@
 //! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them to the
 //! transport.
 //!
-//! An address is only a hint. This server uses the first of these that it has:
-//!
-//! 1. The address at which the other server was [located](MetadataCache::locate). A new address can be committed only after
-//!    a majority has found each other, so this must not wait for the log.
-//! 2. The address in its file `identity`, until the table has caught up with that.
-//! 3. The address in the table of members.
+//! The **address book** has one address for each server. It begins with those in the file `identity`, and the latest news wins:
+//! what a server [says about itself](MetadataCache::locate), or a change in the table of members. A new address can be committed
+//! only after a majority has found each other, so the book must not wait for the log. And the table is news only once it is
+//! [current](MetadataCache::is_current), because a server that starts applies old entries again.
 
 use std::{
     any::Any,
@@ -64,14 +62,11 @@ pub(crate) struct MetadataCache {
     /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
     /// those of the new cluster, whose servers may all have been replaced.
     is_current: AtomicBool,
-    /// The addresses that the server had stored when it was started.
-    stored: BTreeMap<u64, String>,
-    /// Stored addresses that do not appear in the metadata yet. A server that has just been started does not know how much
-    /// of its log is committed. So its metadata may be older than these addresses, which are used until they catch up.
-    awaited: Mutex<BTreeMap<u64, String>>,
-    /// The addresses that servers have told this one themselves. No other lock is taken while this one is held, because
-    /// loggers look up addresses too.
-    located: Mutex<BTreeMap<u64, String>>,
+    /// An address is empty if another server has taken it. No other lock is taken while this one is held, because loggers look
+    /// up addresses too.
+    book: Mutex<BTreeMap<u64, String>>,
+    /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
+    located: Mutex<BTreeSet<NodeId>>,
     /// `None` for a server that is alone and does not listen for others.
     peers: Option<Arc<dyn Peers>>,
 }
@@ -101,21 +96,18 @@ impl UserState for Arc<MetadataCache> {
 }
 
 impl MetadataCache {
-    /// Returns the cache of a server that starts, before it has applied anything.
-    pub(crate) fn new(admission: &Admission, peers: Option<Arc<dyn Peers>>) -> Self {
-        let mut awaited = admission.addresses.clone();
-        awaited.remove(&admission.node);
+    /// Returns the cache of the server at `address`, before it has applied anything.
+    pub(crate) fn new(admission: &Admission, address: &str, peers: Option<Arc<dyn Peers>>) -> Self {
         let cache = Self {
             own: admission.node(),
             metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
             changed: Mutex::default(),
             is_current: AtomicBool::new(false),
-            stored: admission.addresses.clone(),
-            awaited: Mutex::new(awaited.clone()),
+            book: Mutex::new([(admission.node, address.to_owned())].into()),
             located: Mutex::default(),
             peers,
         };
-        awaited.iter().for_each(|(node, address)| cache.set_peer(NodeId(*node), address));
+        admission.addresses.iter().for_each(|(node, address)| cache.set_address(NodeId(*node), address));
         cache
     }
 
@@ -152,36 +144,28 @@ impl MetadataCache {
         mem::take(&mut *self.changed.lock())
     }
 
-    /// Passes the differences from the table `before` to the transport.
+    /// Passes the differences from the table `before` to the book and the transport.
     fn update_peers(&self, before: &MemberTable) {
-        let Some(peers) = &self.peers else { return };
         let (members, predecessors) = {
             let metadata = self.read();
             (metadata.members.clone(), metadata.predecessors.clone())
         };
-        let mut awaited = self.awaited.lock();
+        let _changing = self.located.lock();
         for (node, member) in members.iter() {
-            let is_new = before.get(node).is_none_or(|before| before.address != member.address);
-            if awaited.get(&node.0) == Some(&member.address) {
-                awaited.remove(&node.0);
-            }
-            // If the table is older after all, the reconciler locates the servers again.
-            if is_new && self.is_current() && (member.is_lost || !member.address.is_empty()) {
-                let is_outdated = |other: u64, address: &str| other == node.0 || address == member.address;
-                self.located
-                    .lock()
-                    .retain(|other, address| *other == self.own.0 || !is_outdated(*other, address));
-            }
-            if is_new && !awaited.contains_key(&node.0) && !self.located.lock().contains_key(&node.0) {
+            let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
+            // An empty address only says that the server has left its old one. If it is older than the book after all, the
+            // reconciler locates the servers again.
+            if has_moved && self.is_current() && (member.is_lost || !member.address.is_empty()) {
+                self.set_address(node, &member.address);
+            } else if has_moved && !self.book.lock().contains_key(&node.0) {
                 self.set_peer(node, &member.address);
             }
         }
-        let known: BTreeSet<_> = before.removed().collect();
-        for node in members.removed().filter(|node| !known.contains(node) && *node != self.own) {
-            self.located.lock().remove(&node.0);
-            peers.refuse_peer(node);
+        for node in members.removed().filter(|node| !before.was_removed(*node) && *node != self.own) {
+            self.book.lock().remove(&node.0);
+            self.peers.iter().for_each(|peers| peers.refuse_peer(node));
         }
-        predecessors.into_iter().for_each(|cluster| peers.supersede(cluster));
+        self.peers.iter().for_each(|peers| predecessors.iter().for_each(|cluster| peers.supersede(*cluster)));
     }
 
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
@@ -189,21 +173,23 @@ impl MetadataCache {
     /// A wrong address only delays messages, because the handshake checks the identity of the server that answers there.
     pub(crate) fn locate(&self, node: NodeId, address: &str) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
-        let mut awaited = self.awaited.lock();
-        let is_known = self.stored.contains_key(&node.0) || self.read().members.get(node).is_some();
-        if !is_known || address.is_empty() || self.read().members.was_removed(node) {
+        let mut located = self.located.lock();
+        if !address.is_empty() && self.address_of(node).is_some() && !self.read().members.was_removed(node) {
+            located.insert(node);
+            self.set_address(node, address);
+        }
+    }
+
+    /// Two servers cannot have the same address, and this one is certain of its own.
+    fn set_address(&self, node: NodeId, address: &str) {
+        let mut book = self.book.lock();
+        if node == self.own || book.get(&self.own.0).is_some_and(|own| own == address) {
+            book.entry(node.0).or_default();
             return;
         }
-        {
-            let mut located = self.located.lock();
-            // Two servers cannot have the same address, and this one is certain of its own.
-            if node != self.own && located.get(&self.own.0).is_some_and(|own| own == address) {
-                return;
-            }
-            located.retain(|_, other| other != address);
-            located.insert(node.0, address.to_owned());
-        }
-        awaited.remove(&node.0);
+        book.values_mut().filter(|other| *other == address).for_each(String::clear);
+        book.insert(node.0, address.to_owned());
+        drop(book);
         self.set_peer(node, address);
     }
 
@@ -215,20 +201,23 @@ impl MetadataCache {
         }
     }
 
-    /// Records that this server has applied everything that was committed at some moment after its start.
+    /// Records that this server has applied everything that was committed at some moment after its start. So the table is newer
+    /// than the file `identity`.
     pub(crate) fn mark_current(&self) {
+        let located = self.located.lock();
         if self.is_current.swap(true, Ordering::Relaxed) {
             return;
         }
-        let mut awaited = self.awaited.lock();
-        for (node, address) in self.listed_addresses() {
+        let book = self.latest_addresses();
+        for (node, address) in self.listed_addresses().into_iter().filter(|(node, _)| !located.contains(node))
+        {
             // If both are equal, the table contains no news. But a server that has moved may have told the transport its
             // new address already, which must stay.
-            if awaited.get(&node.0).is_some_and(|outdated| *outdated != address) {
-                self.set_peer(node, &address);
+            let is_taken = located.iter().any(|other| book.get(&other.0) == Some(&address));
+            if book.get(&node.0) != Some(&address) {
+                self.set_address(node, if is_taken { "" } else { &address });
             }
         }
-        awaited.clear();
     }
 
     /// Returns whether the metadata are at least as new as the start of this server.
@@ -247,30 +236,16 @@ impl MetadataCache {
         nodes.map(|node| (node, self.address_of(node).unwrap_or_default())).collect()
     }
 
-    /// Like [`addresses`](Self::addresses), but for the servers that this one had stored, until the table is current.
+    /// Returns the address book. Unlike the table, it is never older than the start of this server.
     pub(crate) fn latest_addresses(&self) -> BTreeMap<u64, String> {
-        let listed = if self.is_current() { self.read().members.addresses() } else { self.stored.clone() };
-        listed.into_iter().map(|(node, address)| (node, self.correct(node, address))).collect()
+        self.book.lock().clone()
     }
 
     /// Returns the best address of the server on which this node runs. The node can belong to any group. The address is
     /// empty if none is known.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        let server = server_of(node);
-        let stored = self.stored.get(&server.0).filter(|_| !self.is_current()).cloned();
-        let listed =
-            stored.or_else(|| self.read().members.get(server).map(|member| member.address.clone()))?;
-        Some(self.correct(server.0, listed))
-    }
-
-    /// Corrects the address with which a server is `listed`, if that server or another one was located elsewhere.
-    fn correct(&self, server: u64, listed: String) -> String {
-        let located = self.located.lock();
-        match located.get(&server) {
-            Some(address) => address.clone(),
-            None if located.values().any(|other| *other == listed) => String::new(),
-            None => listed,
-        }
+        let in_book = self.book.lock().get(&server_of(node).0).cloned();
+        in_book.or_else(|| self.read().members.get(server_of(node)).map(|member| member.address.clone()))
     }
 }
 
@@ -305,7 +280,7 @@ mod tests {
         let mut admission = Admission::of_initial_member(initial, 1);
         admission.addresses.insert(2, stored.to_owned());
         let peers = Arc::new(Addresses::default());
-        (MetadataCache::new(&admission, Some(Arc::clone(&peers) as _)), peers)
+        (MetadataCache::new(&admission, "a:1", Some(Arc::clone(&peers) as _)), peers)
     }
 
     fn move_second(cache: &MetadataCache, address: &str) {
@@ -320,11 +295,7 @@ mod tests {
         let (cache, peers) = start("b:2");
         move_second(&cache, "b:0");
         assert_eq!(peers.of_second(), "b:2", "the table is older");
-        move_second(&cache, "b:2");
-        move_second(&cache, "b:3");
-        assert_eq!(peers.of_second(), "b:3", "it has caught up");
 
-        let (cache, peers) = start("b:2");
         move_second(&cache, "b:3");
         cache.mark_current();
         assert_eq!(peers.of_second(), "b:3", "nothing is newer than what is current");
@@ -355,11 +326,13 @@ mod tests {
     #[test]
     fn a_located_server_is_not_lost_to_an_older_table_and_not_located_after_its_removal() {
         let (cache, peers) = start("b:1");
+        cache.locate(NodeId(2), "b:2");
+        // This is the address of this server.
         cache.locate(NodeId(2), "a:1");
         move_second(&cache, "b:0");
         cache.mark_current();
-        assert_eq!(peers.of_second(), "a:1");
-        assert_eq!(cache.latest_addresses(), [(1, String::new()), (2, "a:1".to_owned())].into());
+        assert_eq!(peers.of_second(), "b:2");
+        assert_eq!(cache.latest_addresses(), [(1, "a:1".to_owned()), (2, "b:2".to_owned())].into());
         move_second(&cache, "b:3");
         assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
         cache.apply(MetadataCommand::Members(MemberChange::Forget(2)));

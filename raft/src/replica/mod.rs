@@ -26,7 +26,7 @@ pub(crate) use self::{
     failure::Failures,
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions, read_threads},
-    slot::{ReplicaSlot, StartReplicaError},
+    slot::ReplicaSlot,
     watchers::NextChange,
 };
 use self::{
@@ -127,15 +127,6 @@ impl Replica {
         self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
     }
 
-    /// Passes the state to `read`, and returns its result.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        options: ReadOptions,
-        read: impl FnOnce(&dyn Any) -> T + Send + 'static,
-    ) -> Outcome<Result<T, ReadFailure>> {
-        self.run_read(options, None, read).await
-    }
-
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the
     /// state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has found nothing.
     pub(crate) async fn wait_until<T: Send + 'static>(
@@ -180,7 +171,7 @@ impl Replica {
             };
             self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
         } else {
-            self.read(options, evaluate).await.map(Some)
+            self.run_read(options, None, evaluate).await.map(Some)
         };
         outcome.map(|result| {
             let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(Into::into));

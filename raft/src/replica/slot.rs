@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use super::context::NoNetwork;
 use super::{
     Replica,
     context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
@@ -13,30 +14,20 @@ use super::{
     machine::{GroupState, ReplicaMachine},
     state_type::StateType,
 };
+use crate::protocol::Reason;
 use crate::{
     consensus::{Membership, Storage as _, StorageWriter as _},
     env::{
         self,
         sync::{Mutex, RwLock},
     },
-    error::ProgramTooOld,
+    error::ServerError,
     group::{GroupId, METADATA_NAME},
-    runtime::{Node, Part, RefusalReason, StartError, StopReason},
+    runtime::{Node, Part, StartError, StopReason},
     state_machine::StateError,
     storage::OpenError,
     typed::{DatabaseError, Place, State, UserState},
 };
-
-/// Why a replica does not start.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StartReplicaError {
-    #[error(transparent)]
-    ProgramTooOld(#[from] ProgramTooOld),
-    #[error(transparent)]
-    Log(#[from] OpenError),
-    #[error(transparent)]
-    Node(#[from] StartError),
-}
 
 /// One group on this server.
 pub(crate) struct ReplicaSlot {
@@ -51,7 +42,7 @@ pub(crate) struct ReplicaSlot {
     /// The replica of the main group that was started last. It stays here after it has stopped, for the status of the server.
     latest: Mutex<Option<Arc<Replica>>>,
     /// Why this group refuses all requests on this server. Empty while it accepts them.
-    end: OnceLock<RefusalReason>,
+    end: OnceLock<Reason>,
 }
 
 /// Starts and stops the nodes of one group.
@@ -124,7 +115,7 @@ impl ReplicaSlot {
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
-    pub(crate) fn ended(&self) -> Option<RefusalReason> {
+    pub(crate) fn ended(&self) -> Option<Reason> {
         self.end.get().copied()
     }
 
@@ -139,7 +130,7 @@ impl ReplicaSlot {
     }
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
-    pub(crate) fn reconcile(&self, context: &ServerContext) -> Result<(), StartReplicaError> {
+    pub(crate) fn reconcile(&self, context: &ServerContext) -> Result<(), ServerError> {
         let runner = &mut *self.runner.lock();
         // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
         let spec = context.spec(self.group).filter(|_| self.ended().is_none() && !runner.is_restarting);
@@ -158,7 +149,7 @@ impl ReplicaSlot {
         let owner = match self.start_node(runner, context, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
-            Err(StartReplicaError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
+            Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
             // The start has found new damage.
             Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
             Err(error) => {
@@ -211,7 +202,7 @@ impl ReplicaSlot {
             return Ok(None);
         }
         let give_up = |reason| {
-            self.end.get_or_init(|| RefusalReason::Stopped);
+            self.end.get_or_init(|| Reason::Stopped);
             Err(reason)
         };
         if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, context, true) {
@@ -225,7 +216,7 @@ impl ReplicaSlot {
         self.runner.lock().is_restarting = false;
         match catch_unwind(AssertUnwindSafe(|| self.reconcile(context))) {
             Ok(Ok(())) => Ok(Some(result)),
-            Ok(Err(StartReplicaError::Node(error))) => Err(error.into()),
+            Ok(Err(ServerError::Node(error))) => Err(error.into()),
             Ok(Err(error)) => Err(StateError::new(error).into()),
             Err(payload) => give_up(StopReason::panicked(Part::StateMachine, &*payload)),
         }
@@ -238,7 +229,7 @@ impl ReplicaSlot {
 
     /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
     pub(crate) fn begin_stop(&self) {
-        self.end.get_or_init(|| RefusalReason::Stopped);
+        self.end.get_or_init(|| Reason::Stopped);
         self.replica().iter().for_each(|replica| replica.node.begin_stop());
     }
 
@@ -247,12 +238,7 @@ impl ReplicaSlot {
     ///
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
-    pub(crate) fn end(
-        &self,
-        reason: RefusalReason,
-        context: &ServerContext,
-        waits: bool,
-    ) -> Result<(), StopReason> {
+    pub(crate) fn end(&self, reason: Reason, context: &ServerContext, waits: bool) -> Result<(), StopReason> {
         self.end.get_or_init(|| reason);
         self.stop(&mut self.runner.lock(), context, waits)
     }
@@ -273,7 +259,7 @@ impl ReplicaSlot {
         context: &ServerContext,
         resources: &NodeResources,
         spec: &ReplicaSpec,
-    ) -> Result<Node<ReplicaMachine>, StartReplicaError> {
+    ) -> Result<Node<ReplicaMachine>, ServerError> {
         let Self { group, ref name, state_type, .. } = *self;
         context.versions.require(group, spec.system.version)?;
         context.versions.activate(group, spec.system.version);
@@ -304,6 +290,11 @@ impl ReplicaSlot {
         let host =
             if group == GroupId::MAIN { &resources.host.without_quiescence() } else { &resources.host };
         let conditions = context.conditions.of_group(name);
-        Ok(host.start_machine(raft, options, machine, storage, context.network(group), &conditions)?)
+        Ok(match &context.transport {
+            Some(tcp) => {
+                host.start_machine(raft, options, machine, storage, tcp.sender_of(group), &conditions)
+            }
+            None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
+        }?)
     }
 }

@@ -11,7 +11,6 @@ use bytes::Bytes;
 
 use super::failure::TEXT_BYTES;
 use crate::{
-    error::ProgramTooOld,
     metadata::MetadataCommand,
     protocol::{ReadResult, VersionSupport},
     runtime::Check,
@@ -114,7 +113,7 @@ fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
     let Some(command) = command.payload() else { return Ok(()) };
     match SystemCommand::decode(command)? {
         Some(SystemCommand::BeginVersion(needed)) => {
-            ProgramTooOld::check(VersionSupport { known: S::VERSION, needed }).map_err(UnknownCommand::new)
+            VersionSupport { known: S::VERSION, needed }.check().map_err(UnknownCommand::new)
         }
         Some(_) => Ok(()),
         None => typed::decode_new_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new),

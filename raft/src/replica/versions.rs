@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{env::sync::Mutex, error::ProgramTooOld, group::GroupId, protocol::VersionSupport};
+use crate::{env::sync::Mutex, error::ServerError, group::GroupId, protocol::VersionSupport};
 
 /// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost nothing.
 #[derive(Default)]
@@ -49,19 +49,19 @@ impl Versions {
     }
 
     /// Fails if the group's replica has met a version that the program does not support.
-    pub(super) fn check(&self, group: GroupId) -> Result<(), ProgramTooOld> {
-        ProgramTooOld::check(self.of(group).support)
+    pub(super) fn check(&self, group: GroupId) -> Result<(), ServerError> {
+        self.of(group).support.check()
     }
 
     /// Checks that the program supports a version that the group's log or a snapshot needs.
-    pub(crate) fn require(&self, group: GroupId, version: u32) -> Result<(), ProgramTooOld> {
+    pub(crate) fn require(&self, group: GroupId, version: u32) -> Result<(), ServerError> {
         if version == 1 {
             return Ok(());
         }
         let mut groups = self.groups.lock();
         let known = groups.entry(group).or_default();
         known.support.needed = known.support.needed.max(version);
-        ProgramTooOld::check(known.support)
+        known.support.check()
     }
 
     /// Records that the replica's state has this version, which was [required](Self::require) before.
@@ -100,6 +100,6 @@ mod tests {
         assert_eq!((versions.active(GROUP), versions.outdated()), (2, vec![GROUP]));
         versions.activate(GROUP, 3);
         assert_eq!((versions.active(GROUP), versions.outdated()), (3, vec![]));
-        assert_eq!(versions.require(GROUP, 4), Err(ProgramTooOld { needed: 4, known: 3 }));
+        assert!(matches!(versions.require(GROUP, 4), Err(ServerError::ProgramTooOld(_))));
     }
 }

@@ -200,7 +200,13 @@ impl Connection {
     /// Returns why the connection must be closed, if the client has not done anything for too long.
     pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
         let is_over = |since: Instant, timeout| now - since >= timeout;
-        if self.stalled_since.is_some_and(|since| is_over(since, WRITE_TIMEOUT)) {
+        let write_timeout = match (self.requests.has_download, self.role) {
+            (false, _) => WRITE_TIMEOUT,
+            // For a backup, a server begins its downloads at the same time, and reads them one after the other.
+            (true, Role::Server) => Duration::MAX,
+            (true, Role::Admin | Role::Client) => IDLE_MAX,
+        };
+        if self.stalled_since.is_some_and(|since| is_over(since, write_timeout)) {
             Some("it does not read its responses")
         } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
             Some("it does not finish its request")

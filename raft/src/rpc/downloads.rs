@@ -1,18 +1,24 @@
-//! Downloads, for data that do not fit into one message, such as a backup. The server writes the data, and a client or
-//! another server fetches them [in chunks](chunks).
+//! Downloads, for data that do not fit into one message: backups, and copies of states.
+//!
+//! A download is one request with many responses. A thread writes the data, and the connection takes the next chunk when it
+//! has sent the last one. So TCP controls the speed, and closing the connection cancels the download.
 
-mod chunks;
-#[cfg(test)]
-mod tests;
+use std::{
+    io::{self, Write},
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
-use std::{collections::BTreeMap, io::Write, sync::Arc, time::Duration};
-
-use self::chunks::{CANCELLED, Chunk, Download};
 use super::requests::Serving;
 use crate::{
-    env::{self, sync::Mutex, thread},
+    env::{
+        channel::{Receiver, Sender, bounded},
+        thread,
+    },
     protocol::{Reason, Response},
-    task::timeout,
+    runtime::{Completion, Outcome},
+    task::BoxFuture,
 };
 
 /// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as it was
@@ -20,72 +26,133 @@ use crate::{
 const DOWNLOADS_MAX: usize = 16;
 
 /// The maximum size of a chunk, unless messages must be even smaller.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
 
-/// The server responds after this time even if the chunk is not ready. The client then asks again, which shows that it
-/// is still there.
-const RESPONSE_INTERVAL: Duration = Duration::from_secs(1);
+/// The downloads of a server. The thread of each has a reference to the `Arc`.
+#[derive(Default)]
+pub(super) struct Downloads(Arc<()>);
 
-/// The current downloads of a server, by their ids. `None` if the server is stopping.
-pub(super) struct Downloads(Mutex<Option<BTreeMap<u64, Arc<Download>>>>);
+/// Divides the data of a download into chunks. A flush ends a chunk early.
+struct ChunkWriter {
+    chunk: Vec<u8>,
+    max_bytes: usize,
+    /// The connection sends a completion whenever it has room for another response.
+    wanted: Receiver<Completion<Response>>,
+}
 
 impl Downloads {
-    pub(super) fn new() -> Self {
-        Self(Mutex::new(Some(BTreeMap::new())))
-    }
-
-    /// Starts a download. `write` produces the data on its own thread.
+    /// Starts a download whose chunks have at most `max_bytes`. `write` produces the data on a thread of its own. If it fails or
+    /// panics, the caller gets the error.
     pub(super) fn begin(
         &self,
         max_bytes: usize,
-        write: impl FnOnce(&mut dyn Write) -> Result<(), String> + Send + 'static,
-    ) -> Response {
-        let mut downloads = self.0.lock();
-        let Some(downloads) = &mut *downloads else {
-            return Response::Failed("the server is stopping".to_owned());
-        };
-        downloads.retain(|_, download| !download.is_over());
-        if downloads.len() >= DOWNLOADS_MAX {
-            return Response::refused(Reason::Busy);
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
+    ) -> Serving {
+        let (running, (wants, wanted)) = (Arc::clone(&self.0), bounded(1));
+        if Arc::strong_count(&running) > DOWNLOADS_MAX + 1 {
+            return Serving::Ready(Response::refused(Reason::Busy));
         }
-        let id = env::random_u64();
-        let download = Download::new();
-        let own = Arc::clone(&download);
-        let run = move || own.write(max_bytes.min(CHUNK_BYTES), write);
-        if let Err(error) = thread::Builder::new().name("quorate-download".to_owned()).spawn(run) {
-            return Response::Failed(format!("the server cannot start a thread: {error}"));
-        }
-        downloads.insert(id, download);
-        Response::Download(id)
-    }
-
-    /// Ends a download whose client does not need it any more.
-    pub(super) fn end(&self, id: u64) -> Response {
-        let download = self.0.lock().as_mut().and_then(|downloads| downloads.remove(&id));
-        download.into_iter().for_each(|download| download.cancel());
-        Response::Done
-    }
-
-    /// Cancels all downloads, and begins no more, because the server is stopping.
-    pub(super) fn end_all(&self) {
-        let downloads = self.0.lock().take();
-        downloads.into_iter().flatten().for_each(|(_, download)| download.cancel());
-    }
-
-    /// Responds to a client that asks for this chunk.
-    pub(super) fn fetch(&self, id: u64, chunk: u64) -> Serving {
-        let Some(download) = self.0.lock().as_ref().and_then(|downloads| downloads.get(&id).cloned()) else {
-            return Serving::Ready(Response::Failed(CANCELLED.to_owned()));
+        let run = move || {
+            let mut output = ChunkWriter { chunk: Vec::new(), max_bytes: max_bytes.min(CHUNK_BYTES), wanted };
+            let panicked = "the server has panicked while it wrote the data: its standard error says where";
+            let written = catch_unwind(AssertUnwindSafe(|| write(&mut output).and_then(|()| output.flush())));
+            let written = written.unwrap_or_else(|_| Err(io::Error::other(panicked)));
+            let _closed = output
+                .send(written.map_or_else(|error| Response::Failed(error.to_string()), |()| Response::Done));
+            drop(running);
         };
-        Serving::later(async move {
-            if let Some(written) = download.ask(chunk) {
-                timeout(RESPONSE_INTERVAL, written).await;
+        match thread::spawn("quorate-download", run) {
+            Ok(_) => Serving::Waiting(next_response(wants)),
+            Err(error) => {
+                Serving::Ready(Response::Failed(format!("the server cannot start a thread: {error}")))
             }
-            match download.chunk(chunk) {
-                Ok(Some(Chunk { bytes, is_last })) => Response::Chunk { bytes, is_last },
-                Ok(None) => Response::InProgress(String::new()),
-                Err(reason) => Response::Failed(reason),
-            }
-        })
+        }
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other response ends the download")]
+fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<Serving> {
+    Box::pin(async move {
+        let (completion, ticket) = Completion::ticket();
+        // If the thread has ended, this drops the completion, which ends the ticket.
+        drop(wants.try_send(completion));
+        match ticket.await.applied().unwrap_or(Response::Unknown) {
+            chunk @ Response::Chunk(_) => Serving::Chunk(chunk, next_response(wants)),
+            end => Serving::Ready(end),
+        }
+    })
+}
+
+impl ChunkWriter {
+    /// Waits until the connection has room, and passes the response to it.
+    fn send(&self, response: Response) -> io::Result<()> {
+        let completion =
+            self.wanted.recv().map_err(|_| io::Error::other("the other side has closed the download"))?;
+        completion.complete(Outcome::Applied(response));
+        Ok(())
+    }
+}
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.chunk.len() == self.max_bytes {
+            self.flush()?;
+        }
+        let taken = bytes.len().min(self.max_bytes - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..taken]);
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let chunk = mem::take(&mut self.chunk);
+        self.send(Response::Chunk(chunk.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+    use crate::task::block_on;
+
+    fn responses(mut serving: Serving) -> Vec<Response> {
+        let mut responses = Vec::new();
+        loop {
+            serving = match serving {
+                Serving::Ready(end) => return [responses, vec![end]].concat(),
+                Serving::Chunk(chunk, next) => {
+                    responses.push(chunk);
+                    block_on(next)
+                }
+                Serving::Waiting(next) => block_on(next),
+                Serving::Queued(..) => panic!("a download is in no lane"),
+            };
+        }
+    }
+
+    #[test]
+    fn the_data_arrive_in_chunks_and_a_panic_as_an_error() {
+        let chunk = |bytes: &'static str| Response::Chunk(bytes.into());
+        let whole = Downloads::default().begin(2, |output| output.write_all(b"abc"));
+        assert_eq!(responses(whole), [chunk("ab"), chunk("c"), Response::Done]);
+        let broken =
+            Downloads::default().begin(2, |output| output.write_all(b"abc").map(|()| panic!("no state")));
+        assert!(
+            matches!(&responses(broken)[..], [_, Response::Failed(reason)] if reason.contains("panicked"))
+        );
+    }
+
+    #[test]
+    fn downloads_are_limited_and_end_with_their_connections() {
+        let (downloads, (ends, ended)) = (Downloads::default(), mpsc::channel());
+        let begin = || {
+            let ends = ends.clone();
+            downloads.begin(1, move |output| output.write_all(b"abc").inspect_err(|_| ends.send(()).unwrap()))
+        };
+        let waiting = [(); DOWNLOADS_MAX].map(|()| begin());
+        assert_eq!(responses(begin()), [Response::refused(Reason::Busy)]);
+        drop((waiting, ends));
+        assert_eq!(ended.iter().count(), DOWNLOADS_MAX);
     }
 }

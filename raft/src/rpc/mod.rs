@@ -13,7 +13,7 @@
 //! - Requests wait for their turn and for memory: see [`admission`]. A request has a maximum size, and its bytes must not stop
 //!   for more than a minute.
 //! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing, it is closed
-//!   after ten seconds, or after one second if the connections hold too much memory.
+//!   after ten seconds, or after one second if the connections hold too much memory. A [download](downloads) may wait longer.
 //! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
 //!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
 
@@ -23,7 +23,7 @@ mod downloads;
 mod group_service;
 mod io_thread;
 mod operations;
-mod repair;
+
 mod requests;
 mod service;
 mod wakeups;
@@ -38,9 +38,7 @@ use std::{
 };
 
 use self::io_thread::{IoThread, Queue};
-pub(crate) use self::{
-    admission::AdmissionControl, repair::DamagedService, requests::Service, service::RpcService,
-};
+pub(crate) use self::{admission::AdmissionControl, requests::Service, service::RpcService};
 use crate::{
     env::thread,
     health::Conditions,
@@ -88,7 +86,7 @@ impl RpcServer {
         for number in 0..threads {
             let io = IoThread::new(Arc::clone(&server.shared), (max_connections / threads).max(1))?;
             let queue = io.queue();
-            thread::Builder::new().name(format!("quorate-rpc-{number}")).spawn(move || io.run())?;
+            thread::spawn(format!("quorate-rpc-{number}"), move || io.run())?;
             // If one of the next threads cannot be started, `server` is dropped, and this one ends.
             server.queues.push(queue);
         }

@@ -50,7 +50,7 @@ pub(crate) trait Service: Send + Sync {
     }
 }
 
-/// The service of a server that is starting.
+/// The service of a server that has no cluster yet.
 impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
     fn serve(&self, request: Request) -> Serving {
         Serving::Ready(self(request))
@@ -64,6 +64,8 @@ pub(crate) enum Serving {
     Queued(LaneId, usize, Work),
     /// The request waits for something that costs nothing, such as a change of the state.
     Waiting(BoxFuture<Serving>),
+    /// A response of a [download](super::downloads), and what follows it.
+    Chunk(Response, BoxFuture<Serving>),
 }
 
 /// What a request does when it has its permit.
@@ -116,6 +118,8 @@ pub(super) struct Requests {
     unanswered: usize,
     /// How many of these are watches.
     watches: usize,
+    /// Whether the connection is used for a download.
+    pub(super) has_download: bool,
     /// The numbers of the tasks that must be polled.
     woken: VecDeque<u64>,
     /// The frames with the responses that are ready, and their charge.
@@ -139,6 +143,7 @@ impl Requests {
             next_number: 0,
             unanswered: 0,
             watches: 0,
+            has_download: false,
             woken: VecDeque::new(),
             output: (Vec::new(), account.charge(0)),
             account,
@@ -248,6 +253,11 @@ impl Requests {
             Serving::Waiting(future) => {
                 let number = self.spawn(caller, charge, None, future);
                 self.woken.push_back(number);
+            }
+            Serving::Chunk(response, next) => {
+                self.put(caller.id, &response);
+                self.has_download = true;
+                self.advance(caller, charge, Serving::Waiting(next));
             }
         }
     }

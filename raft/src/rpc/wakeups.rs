@@ -1,11 +1,11 @@
 //! Wakes an [I/O thread](super::io_thread) when requests of its connections can continue.
 
-use std::{
-    sync::Arc,
-    task::{Wake, Waker},
-};
+use std::{sync::Arc, task::Waker};
 
-use crate::env::{net::PollWaker, sync::Mutex};
+use crate::{
+    env::{net::PollWaker, sync::Mutex},
+    task::waker_of,
+};
 
 /// The requests of one I/O thread that were woken.
 ///
@@ -18,18 +18,14 @@ pub(super) struct Wakeups {
     thread: PollWaker,
 }
 
-struct RequestWaker {
-    request: (usize, u64),
-    wakeups: Arc<Wakeups>,
-}
-
 impl Wakeups {
     pub(super) fn new(thread: PollWaker) -> Self {
         Self { requests: Mutex::default(), thread }
     }
 
     pub(super) fn waker(self: &Arc<Self>, connection: usize, request: u64) -> Waker {
-        Arc::new(RequestWaker { request: (connection, request), wakeups: Arc::clone(self) }).into()
+        let wakeups = Arc::clone(self);
+        waker_of(move || wakeups.wake_request((connection, request)))
     }
 
     /// Moves the requests that were woken since the last call to `requests`.
@@ -41,22 +37,16 @@ impl Wakeups {
         // This fails only if the thread has ended, which needs no handling.
         let _ended = self.thread.wake();
     }
-}
 
-impl Wake for RequestWaker {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
+    fn wake_request(&self, request: (usize, u64)) {
         let is_first = {
-            let mut requests = self.wakeups.requests.lock();
-            requests.push(self.request);
+            let mut requests = self.requests.lock();
+            requests.push(request);
             requests.len() == 1
         };
         // Only the first one must wake the thread, which then takes all.
         if is_first {
-            self.wakeups.wake_thread();
+            self.wake_thread();
         }
     }
 }

@@ -167,7 +167,7 @@ impl Pool {
 
     fn spawn(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         let pool = Arc::clone(self);
-        thread::Builder::new().name(self.name.clone()).spawn(move || pool.work())?;
+        thread::spawn(self.name.clone(), move || pool.work())?;
         state.threads += 1;
         Ok(())
     }

@@ -136,7 +136,7 @@ impl Host {
             let main_loop = MainLoop::new(events, overrides.max_events_per_iteration, clock);
             let (writer, appliers, metrics) =
                 (inner.writer.clone(), Arc::clone(&appliers), Arc::clone(&inner.metrics));
-            thread::Builder::new().name(format!("{name}-loop")).spawn(move || {
+            thread::spawn(format!("{name}-loop"), move || {
                 THREAD_ROLE.set(ThreadRole::Loop);
                 main_loop.run(&writer, &appliers, &metrics);
             })?;
@@ -223,7 +223,11 @@ impl Host {
         let applier = ApplyTask::new(applier, Arc::clone(&shared), applying.0);
         let parts =
             [(Part::StateMachine, applying.1), (Part::Storage, writing.1), (Part::Snapshot, snapshotting.1)];
-        let threads = Threads::new(in_loop.1, parts, Arc::clone(&applier), &driver.context.options);
+        let options = &driver.context.options;
+        let timeouts =
+            (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
+        let threads =
+            Threads { main_loop: in_loop.1, others: parts, applier: Arc::clone(&applier), timeouts };
         // On a server, this group has the metadata, without which no other group can be found.
         let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::DEFAULT);
         let registration =

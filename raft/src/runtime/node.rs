@@ -45,25 +45,14 @@ pub struct Node<S> {
 
 /// Lets the owner of a node wait until no thread works for it any more.
 pub(super) struct Threads {
-    main_loop: Ended,
-    others: [(Part, Ended); 3],
-    applier: Arc<ApplyTask>,
+    pub(super) main_loop: Ended,
+    pub(super) others: [(Part, Ended); 3],
+    pub(super) applier: Arc<ApplyTask>,
     /// The maximum time for the transfer of leadership, and the one for which a thread may hang.
-    timeouts: (Duration, Duration),
+    pub(super) timeouts: (Duration, Duration),
 }
 
 impl Threads {
-    pub(super) fn new(
-        main_loop: Ended,
-        others: [(Part, Ended); 3],
-        applier: Arc<ApplyTask>,
-        options: &Options,
-    ) -> Self {
-        let timeouts =
-            (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
-        Self { main_loop, others, applier, timeouts }
-    }
-
     /// Waits for the end. Returns the first part that hangs, if one does. The clients of the applier are then told that the node has stopped.
     fn join(self) -> Option<Part> {
         let (transfer, timeout) = self.timeouts;

@@ -51,7 +51,7 @@ impl WriterThread {
         metrics: Arc<NodeMetrics>,
     ) -> io::Result<Self> {
         let (sender, tasks) = unbounded();
-        thread::Builder::new().name(name).spawn(move || run(&tasks, &pool, &metrics))?;
+        thread::spawn(name, move || run(&tasks, &pool, &metrics))?;
         Ok(Self(sender))
     }
 

@@ -21,7 +21,7 @@ use crate::{
     repair::{Repairer, Scrubber},
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Replica, ReplicaSlot, ServerContext,
-        StartReplicaError, read_threads,
+        read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
     runtime::{Host, StopReason, free_descriptors},
@@ -53,7 +53,7 @@ pub(super) struct Threads {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
     cluster: Arc<Cluster>,
-    service: Arc<RpcService>,
+
     rpc: Option<Arc<RpcServer>>,
     reconciler: Option<ReconcilerThread>,
     repairs: Option<RepairThread>,
@@ -65,7 +65,7 @@ impl Threads {
     pub(super) fn stop(&mut self) -> Result<(), StopReason> {
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
-        self.service.stop();
+
         self.watchdog.iter_mut().for_each(WatchdogThreads::stop);
         self.reconciler.iter_mut().for_each(ReconcilerThread::begin_stop);
         let stopped = self.cluster.stop_replicas();
@@ -91,9 +91,13 @@ impl Drop for Threads {
 impl Admitted {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
-        let context = self.open_context()?;
+        let context = Arc::new(self.open_context()?);
         let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), state));
-        let threads = self.run(context, &slot)?;
+        let threads = self.run(&context, &slot).inspect_err(|_| {
+            // The transport and the service refer to each other, so dropping them is not enough.
+            context.transport.iter().for_each(TcpTransport::stop);
+            *context.resources.write() = None;
+        })?;
         let cluster = Arc::clone(&threads.cluster);
         let main = Group::local(slot, &cluster.pool, Operations(Arc::clone(&cluster) as _));
         Ok(Server { main, cluster, threads: Mutex::new(threads) })
@@ -118,8 +122,8 @@ impl Admitted {
             self.address = transport.local_address().to_string();
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
-        let metadata = Arc::new(MetadataCache::new(&self.admission, peers));
-        metadata.locate(self.admission.node(), &self.address);
+        let metadata = Arc::new(MetadataCache::new(&self.admission, &self.address, peers));
+
         addresses.set_source(&metadata);
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let failures = Arc::new(Failures::open(&self.directory, &logger)?);
@@ -185,16 +189,13 @@ impl Admitted {
     fn start_group(
         &self,
         context: &ServerContext,
+        pool: &ConnectionPool,
         slot: &ReplicaSlot,
         repairer: &mut Repairer,
     ) -> Result<Arc<Replica>, ServerError> {
         loop {
-            self.repair(context, slot.group, repairer)?;
-            slot.reconcile(context).map_err(|error| match error {
-                StartReplicaError::ProgramTooOld(error) => ServerError::from(error),
-                StartReplicaError::Log(error) => error.into(),
-                StartReplicaError::Node(error) => error.into(),
-            })?;
+            self.repair(context, pool, slot.group, repairer)?;
+            slot.reconcile(context)?;
             let is_damaged =
                 || context.resources().is_some_and(|resources| resources.log.is_damaged(slot.group));
             if slot.replica().is_some() || !is_damaged() {
@@ -204,56 +205,51 @@ impl Admitted {
     }
 
     /// Starts the metadata, the main group in `slot`, and the threads beside them.
-    fn run(self, context: ServerContext, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
+    fn run(self, context: &Arc<ServerContext>, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
+        let (config, pool) = (&self.settings.config, self.pool(context));
+        let service = Arc::new(RpcService::new(context, &pool, config.tcp.max_message_bytes));
+        let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
+        let rpc = context.transport.as_ref().map(|transport| {
+            let free = || free_descriptors(&transport.sender()).clamp(16, CLIENTS_MAX);
+            let (clients, bytes) = (config.max_clients.unwrap_or_else(free), config.tcp.max_message_bytes);
+            let rpc = RpcServer::start(
+                Arc::clone(&service) as _,
+                Arc::clone(&control),
+                clients,
+                bytes,
+                &context.conditions,
+            );
+            rpc.map(Arc::new).inspect(|rpc| transport.accept_clients(Arc::clone(rpc) as _))
+        });
+        let rpc = rpc.transpose().map_err(ServerError::Thread)?;
+
         let mut repairer = Repairer::new(context.conditions.clone());
-        let metadata = Arc::new(ReplicaSlot::of_metadata(&context, &self.main_config()));
+        let metadata = Arc::new(ReplicaSlot::of_metadata(context, &self.main_config()));
         // The main group comes first, so that a program that is too old or cannot open its state takes no part in the cluster.
-        self.start_group(&context, slot, &mut repairer)?;
-        let metadata_replica = self.start_group(&context, &metadata, &mut repairer)?;
+        self.start_group(context, &pool, slot, &mut repairer)?;
+        let metadata_replica = self.start_group(context, &pool, &metadata, &mut repairer)?;
         // So the server knows its groups and the other servers as soon as it has started.
         let _applied = metadata_replica.local_barrier().wait(Duration::from_secs(1));
-        let seeds = self.settings.mode.addresses().to_vec();
-        let (pool, group_config, config) = (self.pool(&context), self.main_config(), self.settings.config);
-        let cluster = Cluster::new(
-            context,
-            [metadata, Arc::clone(slot)],
-            metadata_replica,
-            pool,
-            group_config,
-            self.events,
-        );
+        let (slots, group_config) = ([metadata, Arc::clone(slot)], self.main_config());
+        let cluster =
+            Cluster::new(Arc::clone(context), slots, metadata_replica, pool, group_config, self.events);
+        cluster.metrics.add(Arc::clone(&repairer.metrics));
+        cluster.metrics.add(control);
+        context.transport.iter().for_each(|transport| cluster.metrics.add(transport.metrics()));
+        service.cluster.get_or_init(|| Arc::clone(&cluster));
+
         let mut threads = Threads {
             #[cfg(feature = "dashboard")]
             dashboard: None,
             cluster: Arc::clone(&cluster),
-            service: Arc::new(RpcService::new(&cluster, config.tcp.max_message_bytes)),
-            rpc: None,
+            rpc,
             reconciler: None,
             repairs: None,
             watchdog: None,
         };
         threads.watchdog =
             Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
-        let (context, metrics) = (&cluster.context, &cluster.metrics);
-
-        metrics.add(Arc::clone(&repairer.metrics));
-        let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
-        metrics.add(Arc::clone(&control));
-        if let Some(transport) = &context.transport {
-            metrics.add(transport.metrics());
-            let free = || free_descriptors(&context.network(GroupId::MAIN)).clamp(16, CLIENTS_MAX);
-            let (service, max_clients) =
-                (Arc::clone(&threads.service), config.max_clients.unwrap_or_else(free));
-            let rpc = RpcServer::start(
-                service,
-                control,
-                max_clients,
-                config.tcp.max_message_bytes,
-                &context.conditions,
-            );
-            let rpc = threads.rpc.insert(Arc::new(rpc.map_err(ServerError::Thread)?));
-            transport.accept_clients(Arc::clone(rpc) as _);
-        }
+        let seeds = self.settings.mode.addresses().to_vec();
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
         threads.repairs = Some(
             RepairThread::start(&cluster, repairer, scrubber, seeds.clone()).map_err(ServerError::Thread)?,
@@ -265,7 +261,7 @@ impl Admitted {
     }
 
     /// Returns the connections of this server to the others, whose addresses it always takes from the latest metadata.
-    pub(super) fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
+    fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
         let (metadata, own) = (Arc::clone(&context.metadata), context.server.0);
         let others = move || {
             let addresses = metadata.latest_addresses().into_iter();

@@ -133,8 +133,8 @@ impl fmt::Display for BootstrapMode {
     }
 }
 
-impl Settings {
-    fn new(directory: &Path, known_version: u32) -> Self {
+impl<R: State> ServerBuilder<R> {
+    pub(super) fn new(directory: &Path) -> Self {
         let config = ServerConfig {
             raft: Config::new(NodeId(1), 0),
             node: Options::default(),
@@ -149,7 +149,7 @@ impl Settings {
             scrub_interval: Some(Duration::from_secs(60)),
             scrub_bytes_per_second: 4 << 20,
         };
-        Self {
+        let settings = Settings {
             directory: crate::env::fs::absolute(directory),
             listen: None,
             advertise: None,
@@ -163,14 +163,9 @@ impl Settings {
             dashboard: None,
             logger: default_logger(),
             dropped_lines: Arc::default(),
-            known_version,
-        }
-    }
-}
-
-impl<R: State> ServerBuilder<R> {
-    pub(super) fn new(directory: &Path) -> Self {
-        Self { settings: Settings::new(directory, R::VERSION), state: PhantomData }
+            known_version: R::VERSION,
+        };
+        Self { settings, state: PhantomData }
     }
 
     /// Sets the address (`host:port`) at which the server listens for other servers and for clients. Without it, they

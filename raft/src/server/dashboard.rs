@@ -1,24 +1,14 @@
-//! Provides the [dashboard](crate::dashboard) with the data of the cluster.
+//! Starts the [dashboard](crate::dashboard) of a server.
 
 #![allow(clippy::disallowed_types, reason = "the HTTP port is not simulated")]
 
 use std::{
-    collections::BTreeMap,
     net::{SocketAddr, TcpListener},
     sync::Arc,
 };
 
 use super::{Server, ServerBuilder, builder::Settings};
-use crate::{
-    client::report_in,
-    cluster::Cluster,
-    consensus::NodeId,
-    dashboard::{Dashboard, DataSource},
-    error::ServerError,
-    group::GroupId,
-    protocol::{GroupOverview, Request, ServerReport},
-    typed::State,
-};
+use crate::{dashboard::Dashboard, error::ServerError, typed::State};
 
 impl<R> ServerBuilder<R> {
     /// Serves a web page that shows the status of the cluster. For the address `127.0.0.1:8080`, open
@@ -58,36 +48,9 @@ impl<R: State> Server<R> {
     /// Serves the dashboard on this port, if there is one.
     pub(super) fn serve_dashboard(&self, browsers: Option<TcpListener>) -> Result<(), ServerError> {
         let Some(listener) = browsers else { return Ok(()) };
-        let (source, logger) = (Arc::clone(&self.cluster), self.cluster.context.logger.clone());
+        let (cluster, logger) = (Arc::clone(&self.cluster), self.cluster.context.logger.clone());
         self.threads.lock().dashboard =
-            Some(Dashboard::start(listener, source, logger).map_err(ServerError::Thread)?);
+            Some(Dashboard::start(listener, cluster, logger).map_err(ServerError::Thread)?);
         Ok(())
-    }
-}
-
-impl DataSource for Cluster {
-    fn report(&self) -> ServerReport {
-        self.report()
-    }
-
-    fn addresses(&self) -> BTreeMap<NodeId, String> {
-        self.context.metadata.addresses()
-    }
-
-    fn request_report(&self, address: &str, on_report: Box<dyn FnOnce(Result<ServerReport, String>) + Send>) {
-        let connection = self.pool.to(address);
-        connection.send(&Request::Report).on_done(move |outcome| {
-            on_report(
-                outcome.applied().ok_or_else(|| connection.last_error().to_string()).and_then(report_in),
-            );
-        });
-    }
-
-    fn groups(&self) -> Vec<GroupOverview> {
-        self.overview(GroupId::MAIN, usize::MAX)
-    }
-
-    fn metrics(&self) -> String {
-        self.metrics.render()
     }
 }

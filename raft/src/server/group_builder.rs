@@ -5,7 +5,7 @@ use std::{any::type_name, sync::Arc, time::Duration};
 use crate::{
     client::{Group, Operations},
     cluster::Cluster,
-    error::GroupError,
+    error::ServerError,
     group::GroupId,
     replica::GroupConfig,
     runtime::ThreadRole,
@@ -32,8 +32,8 @@ impl GroupBuilder {
     /// groups at once takes no longer than creating one.
     ///
     /// ```no_run
-    /// # use quorate::{Replicated, Server, server::GroupError};
-    /// # fn example<R: Replicated + Default>(server: &Server<()>) -> Result<(), GroupError> {
+    /// # use quorate::{Replicated, Server, server::ServerError};
+    /// # fn example<R: Replicated + Default>(server: &Server<()>) -> Result<(), ServerError> {
     /// let shards = server.group("shard-0").and((1..1000).map(|shard| format!("shard-{shard}")));
     /// let shards = shards.start_all(|_name| R::default())?;
     /// # Ok(())
@@ -82,9 +82,9 @@ impl GroupBuilder {
     /// continue. [`Group::status`] tells the reason.
     ///
     /// # Errors
-    /// [`GroupError`], whose message says what to do.
-    pub fn start<R: State>(self, state: R) -> Result<Group<R>, GroupError> {
-        self.start_all(move |_| state.clone())?.into_iter().next().ok_or(GroupError::NoName)
+    /// [`ServerError`], whose message says what to do.
+    pub fn start<R: State>(self, state: R) -> Result<Group<R>, ServerError> {
+        Ok(self.start_all(move |_| state.clone())?.swap_remove(0))
     }
 
     /// Like [`start`](Self::start), for all [names](Self::and). `state` returns the initial state of the group with the
@@ -93,9 +93,11 @@ impl GroupBuilder {
     /// # Errors
     /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe to start
     /// them again.
-    pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, GroupError> {
+    pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, ServerError> {
         if ThreadRole::is_any() {
-            return Err(GroupError::WouldDeadlock);
+            // This waits for the metadata, which may need this thread.
+            let reason = "a closure or a method of a state cannot start a group: return first, and start it afterwards";
+            return Err(ServerError::Config(reason.to_owned()));
         }
         let groups = self.cluster.find_or_create(&self.names, &self.on, type_name::<R>(), self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {

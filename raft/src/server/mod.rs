@@ -100,7 +100,7 @@ use crate::{
 };
 pub use crate::{
     data_dir::RestoredClusterError,
-    error::{GroupError, JoinError, ProgramTooOld, ServerError},
+    error::ServerError,
     protocol::{
         Comparison, DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport,
         ServerLoad, ServerReport,
@@ -355,8 +355,7 @@ impl<R: State> Server<R> {
             changes.find(|status| status.stopped.is_some());
             cancel();
         };
-        let thread = thread::Builder::new().name("quorate-signals".to_owned());
-        let watcher = thread.spawn(watch).map_err(ServerError::Thread)?;
+        let watcher = thread::spawn("quorate-signals", watch).map_err(ServerError::Thread)?;
         if !signals.wait() {
             // A simulated process gets no signals.
             self.wait();

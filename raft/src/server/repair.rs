@@ -1,11 +1,11 @@
 //! Repairs the metadata and the main group before the server starts.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
-use super::{assembly::Admitted, startup::CONNECTIONS_MAX};
+use super::assembly::Admitted;
 use crate::{
     client::ConnectionPool,
-    cluster::{RemotePeers, RepairSource, discover},
+    cluster::{RemotePeers, discover},
     consensus::{Envelope, NodeId, SnapshotStatus},
     env::{Instant, thread},
     error::ServerError,
@@ -13,8 +13,6 @@ use crate::{
     health::{Kind, raise},
     repair::{Progress, Repairer},
     replica::ServerContext,
-    rpc::{AdmissionControl, DamagedService, RpcServer},
-    storage::DiskLog,
     task::block_on,
     transport::Inbox,
     util::backoff::Backoff,
@@ -39,6 +37,7 @@ impl Admitted {
     pub(super) fn repair(
         &self,
         context: &ServerContext,
+        pool: &ConnectionPool,
         group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<(), ServerError> {
@@ -49,47 +48,13 @@ impl Admitted {
         if groups.is_empty() {
             return Ok(());
         }
-        let (config, source) =
-            (&self.settings.config, RepairSource { server: context.server, log: log.clone(), cluster: None });
-        let service = Arc::new(DamagedService::new(
-            source,
-            Arc::downgrade(&context.metadata),
-            config.tcp.max_message_bytes,
-        ));
-        if let Some(transport) = &context.transport {
-            let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
-            let service = Arc::clone(&service);
-            let rpc = RpcServer::start(
-                service,
-                control,
-                CONNECTIONS_MAX,
-                config.tcp.max_message_bytes,
-                &context.conditions,
-            );
-            transport.attach(Discard);
-            transport.accept_clients(Arc::new(rpc.map_err(ServerError::Thread)?));
-        }
-        let pool = self.pool(context);
-        let repaired = self.await_repair(context, (&log, &groups), &pool, repairer, &service);
-        pool.close();
-        service.stop();
-        repaired
-    }
-
-    fn await_repair(
-        &self,
-        context: &ServerContext,
-        (log, groups): (&DiskLog, &[GroupId]),
-        pool: &ConnectionPool,
-        repairer: &mut Repairer,
-        service: &DamagedService,
-    ) -> Result<(), ServerError> {
+        context.transport.iter().for_each(|transport| transport.attach(Discard));
         let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, context.seed));
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
             let peers = RemotePeers::new(pool, context, &addresses);
             let reason = match repairer
-                .round(log, groups, &peers)
+                .round(&log, &groups, &peers)
                 .into_iter()
                 .find(|(_, it)| *it != Progress::Repaired)
             {
@@ -103,16 +68,21 @@ impl Admitted {
             // A log that has failed takes no repair until it is opened again.
             log.damaged_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
-                return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
+                return Err(ServerError::NotRepaired(format!(
+                    "the log in {} is damaged: {reason}",
+                    self.directory.join("log").display()
+                )));
             }
             raise!(
                 context.conditions,
                 Kind::DataDamaged,
                 "this server cannot start yet, because its data are damaged: {reason}"
             );
-            *service.obstacle.lock() = format!("its data are damaged: {reason}");
+
             // The servers may have moved, and only some of them may know where the others are.
-            addresses.extend(block_on(discover(pool, context, &self.address, addresses.clone())).hints);
+            addresses.extend(
+                block_on(discover(pool, context, &self.address, addresses.clone())).unwrap_or_default(),
+            );
             thread::sleep(pauses.next());
         }
     }

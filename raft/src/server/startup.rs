@@ -21,8 +21,11 @@ use crate::{
     transport::TcpTransport,
 };
 
-/// The maximum number of connections to a server that is starting.
-pub(super) const CONNECTIONS_MAX: usize = 64;
+/// The maximum number of connections to a server that has no cluster yet.
+const CONNECTIONS_MAX: usize = 64;
+
+const NO_ADDRESS: &str =
+    "the server has no address: use `listen` to set the address at which the others reach it";
 
 impl Settings {
     /// Does everything that must happen before the server runs, up to its admission to a cluster.
@@ -46,7 +49,7 @@ impl Settings {
     fn admission(&mut self, directory: &mut DataDir, address: &mut String) -> Result<Admission, ServerError> {
         match directory.identity().stage.clone() {
             Stage::Member { admission, .. } if address.is_empty() && admission.addresses.len() > 1 => {
-                Err(ServerError::NoAddress)
+                wrong(NO_ADDRESS)
             }
             Stage::Member { admission, .. } => Ok(admission),
             Stage::Removed => Err(ServerError::Removed),
@@ -103,8 +106,10 @@ impl Settings {
     fn own_address(&self) -> Result<String, ServerError> {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
             None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
-            None => Err(ServerError::NoAddress),
-            Some(address) if is_unspecified(address) => Err(ServerError::Unspecified(address.clone())),
+            None => wrong(NO_ADDRESS),
+            Some(address) if is_unspecified(address) => wrong(format!(
+                "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
+            )),
             Some(address) => Ok(address.clone()),
         }
     }
@@ -116,10 +121,13 @@ impl Settings {
         address: &mut String,
     ) -> Result<Admission, ServerError> {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
-            return Err(ServerError::NothingToTakeOver);
+            return wrong(
+                "`take_over` needs a cluster: name one of its servers with `join`; without that, this server would create a \
+                 new and empty cluster",
+            );
         }
         if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
-            return Err(ServerError::LearnerWithoutCluster);
+            return wrong("a learner cannot create a cluster: name a server of an existing one with `join`");
         }
         let service = Arc::new(JoinService::default());
         let shared = Arc::clone(&service);
@@ -152,7 +160,7 @@ impl Settings {
         let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
         let (known, last_error) = (self.known_version, None);
         Join { startup, directory, own, known, service, claimed_by, listens_for, last_error }
-            .run(initial, members)
+            .run(&initial, members)
     }
 }
 
@@ -161,12 +169,24 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
     let mut initial = BTreeSet::new();
     for address in addresses {
         if !initial.insert(address.clone()) {
-            return Err(ServerError::NamedTwice(address.clone()));
+            return wrong(format!(
+                "the list of the cluster's servers names {address} twice: name each of them once"
+            ));
         }
     }
-    if initial.contains(own) { Ok(initial) } else { Err(ServerError::NotInList { own: own.to_owned() }) }
+    if !initial.contains(own) {
+        return wrong(format!(
+            "the list of the cluster's servers does not contain {own}, the address of this server: add it, or use \
+             `advertise` to set the address that this server has in the list"
+        ));
+    }
+    Ok(initial)
 }
 
 fn is_unspecified(address: &str) -> bool {
     address.starts_with("0.0.0.0:") || address.starts_with("[::]:")
+}
+
+fn wrong<T>(reason: impl Into<String>) -> Result<T, ServerError> {
+    Err(ServerError::Config(reason.into()))
 }

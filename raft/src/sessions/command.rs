@@ -1,15 +1,28 @@
 //! The commands that clients of sessions put into the log, and their encoding.
 
-use std::{fmt, time::Duration};
+use std::{fmt, mem, time::Duration};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::encoding::{decode_varint, encode_varint};
 use serde::{Deserialize, Serialize};
 
-use super::format::{FormatError, Reader, put_number};
 use crate::{
     consensus::{LogIndex, Term},
     state_machine::Timestamp,
 };
+
+/// The error for bytes that this version cannot decode.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    /// The bytes end too early, or contain a number that is too large.
+    #[error("the bytes are cut short or damaged: encode them with `SessionCommand`")]
+    Damaged,
+    /// The bytes were written by another version, or do not belong to sessions at all.
+    #[error("format {0:#04x} is not known here: run a version that can read it")]
+    UnknownFormat(u8),
+}
+
+quorate_consensus::debug_as_display!(FormatError);
 
 /// The id of a session. No two sessions have the same id, not even in different clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -164,36 +177,40 @@ impl SessionCommand {
 
     /// Decodes a command, and also returns its timestamp.
     pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
-        let mut reader = Reader::new(bytes.clone());
-        let kind = reader.byte()?;
+        let mut rest = bytes.clone();
+        let kind = rest.try_get_u8().map_err(|_| FormatError::Damaged)?;
         if !(PLAIN..=PASS_TIME).contains(&kind) {
             return Err(FormatError::UnknownFormat(kind));
         }
-        let timestamp = Timestamp { term: Term(reader.fixed()?), elapsed_ms: reader.fixed()? };
-        let command = Self::decode_fields(kind, &mut reader)?;
-        reader.end()?;
-        Ok((command, timestamp))
+        let decoded = Self::decode_fields(kind, &mut rest);
+        decoded.filter(|_| rest.is_empty()).ok_or(FormatError::Damaged)
     }
 
-    /// Decodes the fields after the timestamp.
-    fn decode_fields(kind: u8, reader: &mut Reader) -> Result<Self, FormatError> {
-        Ok(match kind {
-            PLAIN => Self::Plain(reader.rest()),
+    /// Takes the timestamp and the fields from the beginning of untrusted bytes.
+    fn decode_fields(kind: u8, rest: &mut Bytes) -> Option<(Self, Timestamp)> {
+        let timestamp =
+            Timestamp { term: Term(rest.try_get_u64_le().ok()?), elapsed_ms: rest.try_get_u64_le().ok()? };
+        let number = |rest: &mut Bytes| decode_varint(rest).ok();
+        let session =
+            |rest: &mut Bytes| Some(SessionId { index: LogIndex(number(rest)?), nonce: number(rest)? });
+        let command = match kind {
+            PLAIN => Self::Plain(mem::take(rest)),
             OPEN => {
-                let nonce = reader.number()?;
-                let (timeout, window) = (Duration::from_millis(reader.number()?), reader.number()?);
+                let (nonce, timeout, window) =
+                    (number(rest)?, Duration::from_millis(number(rest)?), number(rest)?);
                 Self::Open { nonce, options: SessionOptions { timeout, window } }
             }
             APPLY => {
-                let (session, sequence, behind) = (reader.session()?, reader.number()?, reader.number()?);
-                let first_outstanding = sequence.checked_sub(behind).ok_or(FormatError::Damaged)?;
-                Self::Apply { session, sequence, first_outstanding, command: reader.rest() }
+                let (session, sequence) = (session(rest)?, number(rest)?);
+                let first_outstanding = sequence.checked_sub(number(rest)?)?;
+                Self::Apply { session, sequence, first_outstanding, command: mem::take(rest) }
             }
-            KEEP_ALIVE => Self::KeepAlive(reader.session()?),
-            CLOSE => Self::Close(reader.session()?),
+            KEEP_ALIVE => Self::KeepAlive(session(rest)?),
+            CLOSE => Self::Close(session(rest)?),
             PASS_TIME => Self::PassTime,
-            _ => return Err(FormatError::UnknownFormat(kind)),
-        })
+            _ => return None,
+        };
+        Some((command, timestamp))
     }
 }
 
@@ -201,7 +218,7 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(HEAD_BYTES + command.len());
     out.put_u8(kind);
     out.put_bytes(0, TIMESTAMP_BYTES);
-    numbers.iter().for_each(|number| put_number(&mut out, *number));
+    numbers.iter().for_each(|number| encode_varint(*number, &mut out));
     out.put_slice(command);
     out.into()
 }

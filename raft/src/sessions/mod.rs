@@ -38,7 +38,7 @@
 //! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.
 
 mod command;
-mod format;
+
 mod response;
 
 mod system;
@@ -46,9 +46,9 @@ mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use command::FormatError;
 pub(crate) use command::stamp;
 pub use command::{SessionCommand, SessionId, SessionOptions};
-pub use format::FormatError;
 pub use response::{Reply, SessionRefusal, SessionResponse};
 pub(crate) use system::{SnapshotHeader, SystemCommand, SystemState};
 pub(crate) use table::{SessionTable, StoredSessions};

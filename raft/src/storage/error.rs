@@ -1,7 +1,7 @@
 //! The errors of opening, reading and writing a log.
 
 use std::{
-    fmt, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -95,13 +95,10 @@ quorate_consensus::debug_as_display!(OpenError);
 impl OpenError {
     /// Converts the error of a write to the log in `directory`.
     pub(super) fn from_storage(directory: &Path, error: StorageError) -> Self {
-        let source = match error {
-            StorageError::Full(source) | StorageError::Io(source) => source,
-            StorageError::Compacted(_)
-            | StorageError::Unavailable(_)
-            | StorageError::Damaged(_)
-            | StorageError::SnapshotTemporarilyUnavailable
-            | _ => io::Error::other(error),
+        let source = if let StorageError::Full(source) | StorageError::Io(source) = error {
+            source
+        } else {
+            io::Error::other(error)
         };
         Self::Io { action: "write to the log in", path: directory.to_owned(), source }
     }
@@ -144,7 +141,8 @@ impl OpenError {
 }
 
 /// A damaged place in a log: data that was durable is not what was written.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{} is damaged at offset {offset}: {what}", path.display())]
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
@@ -161,14 +159,6 @@ impl Damage {
         Self { path: path.to_owned(), offset, what: what.into() }
     }
 }
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged at offset {}: {}", self.path.display(), self.offset, self.what)
-    }
-}
-
-impl std::error::Error for Damage {}
 
 impl From<Damage> for io::Error {
     fn from(damage: Damage) -> Self {

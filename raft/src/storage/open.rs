@@ -43,9 +43,6 @@ use crate::{
 impl DiskLog {
     /// Opens the log in `directory`, or creates one if there is none.
     ///
-    /// The log keeps some file descriptors in reserve, so that it can continue when the rest of the process has used up
-    /// all others.
-    ///
     /// # Errors
     /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining data.
     pub fn open(

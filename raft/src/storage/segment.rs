@@ -200,12 +200,9 @@ impl SpareFile {
         let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
         let made = fill(&*file, size, abandoned).context("write zeros to", &temporary);
         let named = made.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-        if let Err(error) = named {
-            // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log removes
-            // it.
-            let _ = files.remove(&temporary);
-            return Err(error);
-        }
+        // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log removes
+        // it.
+        named.inspect_err(|_| drop(files.remove(&temporary)))?;
         Ok(Self { path, file, size })
     }
 

@@ -11,10 +11,7 @@ use std::{
 };
 
 pub(crate) use self::timer::{Sleep, sleep, wake_after};
-use crate::env::{
-    Instant,
-    thread::{self, Thread},
-};
+use crate::env::{Instant, thread};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -66,7 +63,8 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 
 /// Like [`block_on`], but returns `None` after `limit`.
 pub(crate) fn block_on_timeout<F: Future>(future: F, limit: Duration) -> Option<F::Output> {
-    let (waker, begin) = (thread_waker(), Instant::now());
+    let own = thread::current();
+    let (waker, begin) = (waker_of(move || own.unpark()), Instant::now());
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -76,17 +74,17 @@ pub(crate) fn block_on_timeout<F: Future>(future: F, limit: Duration) -> Option<
     }
 }
 
-/// Returns a waker that unparks this thread.
-fn thread_waker() -> Waker {
-    struct Unpark(Thread);
+/// Returns a waker that calls `wake`.
+pub(crate) fn waker_of(wake: impl Fn() + Send + Sync + 'static) -> Waker {
+    struct Calls<F>(F);
 
-    impl Wake for Unpark {
+    impl<F: Fn()> Wake for Calls<F> {
         fn wake(self: Arc<Self>) {
-            self.0.unpark();
+            (self.0)();
         }
     }
 
-    Waker::from(Arc::new(Unpark(thread::current())))
+    Waker::from(Arc::new(Calls(wake)))
 }
 
 /// Polls all futures together, and returns their results in the order in which they have ended.

@@ -57,9 +57,9 @@ struct TimerState {
     is_running: bool,
 }
 
-/// Wakes `task` after `length`.
-pub(crate) fn wake_after(length: Duration, task: Waker) {
-    TIMER.get().wake_at(sleep(length).end, task);
+/// Calls `wake` after `length`.
+pub(crate) fn wake_after(length: Duration, wake: impl Fn() + Send + Sync + 'static) {
+    TIMER.get().wake_at(sleep(length).end, super::waker_of(wake));
 }
 
 /// Begins a pause.
@@ -107,9 +107,8 @@ impl Timer {
             }
             return;
         }
-        let timer = thread::Builder::new().name("quorate-timer".to_owned());
         let own = Arc::clone(self);
-        state.is_running = timer.spawn(move || own.run()).is_ok();
+        state.is_running = thread::spawn("quorate-timer", move || own.run()).is_ok();
         if !state.is_running {
             // The system cannot create a thread. Wake the task at once. It checks the time and comes back here, until
             // the pause has ended or a thread can be created.

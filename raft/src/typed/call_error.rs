@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use super::encoding::EncodingError;
+use crate::runtime::{Outcome, RefusalReason};
+use crate::transport::tcp::Role;
 use crate::{
     runtime::{Refusal, UnknownReason},
     sessions::SessionRefusal,
@@ -32,6 +34,31 @@ pub enum CallError {
     /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
     #[error("there is no group {0}: check the name, and that the programs of the servers start this group")]
     NoGroup(Arc<str>),
+    /// The [group](crate::Group) was removed, together with its state. Nothing was done.
+    #[error("the group was removed, with its state: start it again to have a new one")]
+    GroupRemoved,
+    /// All servers that the client knows belong to another cluster, which was not restored from the client's. Nothing
+    /// was sent to them.
+    #[error(
+        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
+         addresses, or create a new client if the cluster was replaced on purpose{}",
+        if *was_sent { ". The command may have taken effect in this program's cluster" } else { "" }
+    )]
+    OtherCluster {
+        /// The id of the client's cluster.
+        expected: u64,
+        /// The id of the servers' cluster.
+        found: u64,
+        /// Whether the command was sent to the client's cluster before, and got no answer.
+        was_sent: bool,
+    },
+    /// The secret or the certificate of this program has too weak a [role](crate::guide::security#roles) for the request.
+    /// Nothing was done.
+    #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
+    Forbidden {
+        /// The weakest role that may send the request.
+        needs: Role,
+    },
     /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read cannot be
     /// decoded.
     #[error(transparent)]
@@ -84,12 +111,39 @@ pub enum CallError {
 
 quorate_consensus::debug_as_display!(CallError);
 
+impl<T> Outcome<T> {
+    pub(crate) fn into_result(self) -> Result<T, CallError> {
+        match self {
+            Self::Applied(response) => Ok(response),
+            Self::NotAccepted(refusal) => Err(refusal.into()),
+            Self::Unknown(reason) => Err(CallError::Unknown(reason)),
+        }
+    }
+}
+
 impl CallError {
+    /// A request was sent to another server, and its response will not arrive.
+    pub(crate) const UNANSWERED: Self = Self::Unknown(UnknownReason::ForwardUnanswered);
+    pub(crate) const UNDECIDED: Self = Self::Unknown(UnknownReason::Undecided);
+
+    pub(crate) const fn refused(reason: RefusalReason) -> Self {
+        Self::NotAccepted(Refusal { reason, leader: None })
+    }
+
+    pub(crate) fn unreachable() -> Self {
+        Self::Unreachable("no server can be reached".into())
+    }
+
+    /// Returns the reason if a node has refused the request.
+    pub(crate) const fn refusal_reason(&self) -> Option<RefusalReason> {
+        if let Self::NotAccepted(refusal) = self { Some(refusal.reason) } else { None }
+    }
+
     /// Returns whether the command may have taken effect, or may still do so.
     #[must_use]
     pub const fn may_have_taken_effect(&self) -> bool {
         match self {
-            Self::WouldDeadlock { was_sent } => *was_sent,
+            Self::WouldDeadlock { was_sent } | Self::OtherCluster { was_sent, .. } => *was_sent,
             Self::Unknown(_)
             | Self::TimedOut
             | Self::TypeMismatch
@@ -99,6 +153,8 @@ impl CallError {
             Self::NotAccepted(_)
             | Self::Unreachable(_)
             | Self::NoGroup(_)
+            | Self::GroupRemoved
+            | Self::Forbidden { .. }
             | Self::Encoding(_)
             | Self::NotReadOnly
             | Self::ReadFailed(_)

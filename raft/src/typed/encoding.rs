@@ -67,36 +67,25 @@ pub(crate) fn encode_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
 ) -> Result<Bytes, EncodingError> {
-    let mut bytes = Vec::new();
-    append_within::<T>(value, &mut bytes, max_bytes)?;
     // Commands and replies stay in memory for a while, so give the spare capacity back.
-    Ok(bytes.into_boxed_slice().into())
+    Ok(encode_to_vec::<T>(value, max_bytes)?.into_boxed_slice().into())
 }
 
-/// Like [`encode`], for bytes that are copied elsewhere soon. Most values need only one allocation.
+/// Like [`encode_within`], for bytes that are copied elsewhere soon. Most values need only one allocation.
 pub(crate) fn encode_to_vec<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
+    max_bytes: usize,
 ) -> Result<Vec<u8>, EncodingError> {
     let mut bytes = Vec::with_capacity(128);
-    append_within::<T>(value, &mut bytes, usize::MAX)?;
-    Ok(bytes)
-}
-
-fn append_within<T: Serialize + DeserializeOwned>(
-    value: impl Borrow<T>,
-    out: &mut Vec<u8>,
-    max_bytes: usize,
-) -> Result<(), EncodingError> {
-    let start = out.len();
-    serialize::<T>(value.borrow(), out, Overflow::Grow { max_bytes })?;
+    serialize::<T>(value.borrow(), &mut bytes, Overflow::Grow { max_bytes })?;
     let original = fingerprint::<T>(value.borrow())?;
     // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not three times.
     drop(value);
-    let decoded = decode::<T>(&out[start..]).map_err(not_preserved)?;
+    let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
     if fingerprint(&decoded)? != original {
         return Err(EncodingError::NotPreserved(OTHER_VALUE.into()));
     }
-    Ok(())
+    Ok(bytes)
 }
 
 /// Decodes a reply or a state. Fields that the type does not have are ignored, as serde does by default.

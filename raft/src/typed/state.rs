@@ -137,7 +137,7 @@ pub trait Database {
 
 /// Encodes the reply of a state. The command cannot be undone, so a failure is only reported to its caller.
 pub(super) fn encode_reply<T: Serialize + DeserializeOwned>(reply: T) -> Reply {
-    match catch_unwind(AssertUnwindSafe(|| encode_to_vec::<T>(reply))) {
+    match catch_unwind(AssertUnwindSafe(|| encode_to_vec::<T>(reply, usize::MAX))) {
         // Sessions store it, so give the spare capacity back.
         Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
         Ok(Err(error)) => Reply::NotEncoded(error.to_string()),

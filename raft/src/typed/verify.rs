@@ -28,8 +28,7 @@ pub(super) fn write_and_verify<T: Send + 'static, E: Send + 'static>(
         let _rest = io::copy(&mut source, &mut io::sink());
         Ok(verified)
     };
-    let verifier =
-        thread::JoinGuard::new(thread::Builder::new().name("quorate-verify".into()).spawn(verify)?);
+    let verifier = thread::JoinGuard::new(thread::spawn("quorate-verify", verify)?);
     let mut tee = Tee { output, pipe, has_verifier_failed: false };
     let written = write(&mut tee);
     let has_verifier_failed = tee.has_verifier_failed;

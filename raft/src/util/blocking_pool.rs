@@ -66,7 +66,7 @@ impl BlockingPool {
         let mut state = self.state.lock();
         if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
             let own = Arc::clone(self);
-            let started = thread::Builder::new().name(self.name.clone()).spawn(move || own.work());
+            let started = thread::spawn(self.name.clone(), move || own.work());
             match started {
                 Ok(_) => state.threads += 1,
                 // One of the running threads will take the task.
@@ -138,7 +138,7 @@ mod tests {
         };
         (0..100).for_each(|number| drop(task(number).unwrap()));
         while pool.state.lock().threads > 0 {
-            thread::yield_now();
+            std::thread::yield_now();
         }
         assert_eq!(done.load(Ordering::SeqCst), 100);
         assert!(most.load(Ordering::SeqCst) <= 2);

@@ -21,7 +21,7 @@ use quorate::{
     client::{Operation, OperationError},
     logging::{self, Level},
     runtime::StopReason,
-    server::GroupError,
+    server::ServerError,
 };
 use stats_alloc::INSTRUMENTED_SYSTEM;
 
@@ -154,7 +154,7 @@ fn start_groups(
     server: &Server<Registers>,
     count: u64,
     groups: &RwLock<Vec<Group<Registers>>>,
-) -> Result<(), GroupError> {
+) -> Result<(), ServerError> {
     for group in 1..=count {
         let group = server.group(name_of(group)).start(Registers::default())?;
         groups.write().push(group);

@@ -7,7 +7,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
-mod backups;
+
 mod clients;
 mod connections;
 mod env;
@@ -70,29 +70,9 @@ mod group {
     pub(crate) struct GroupId;
 }
 
-#[path = "../../../raft/src/rpc/downloads"]
-#[expect(dead_code, reason = "the rest of the library uses more of this file")]
-mod downloads {
-    pub(crate) mod chunks;
-}
-
 #[path = "../../../raft/src/transport"]
 #[expect(dead_code, reason = "the rest of the library uses more of these files")]
 mod transport {
-    /// No request is forbidden here.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub(crate) struct Role(&'static str);
-
-    impl Role {
-        pub(crate) const fn name(self) -> &'static str {
-            self.0
-        }
-
-        pub(crate) const fn credential(self) -> &'static str {
-            self.0
-        }
-    }
-
     pub(crate) mod tcp {
         pub(crate) mod deadline;
 

@@ -40,7 +40,7 @@ impl Env for Calls {
             kernel::with(|kernel| {
                 kernel.fail(Failure::Livelock { thread: kernel.thread_name(kernel.threads.current) });
             });
-            self.yield_now();
+            self.sleep(YIELD);
         }
         Duration::from_nanos(now)
     }
@@ -84,10 +84,6 @@ impl Env for Calls {
 
     fn sleep(&self, duration: Duration) {
         block_for(None, Some(duration));
-    }
-
-    fn yield_now(&self) {
-        self.sleep(YIELD);
     }
 
     fn park(&self, timeout: Option<Duration>) {

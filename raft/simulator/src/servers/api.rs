@@ -6,7 +6,7 @@ use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     client::{Admin, ConnectionBuilder, GroupLeadership, OperationError},
     runtime::{NodeStatus, StopReason},
-    server::{Comparison, GroupError, GroupOverview, ServerError},
+    server::{Comparison, GroupOverview, ServerError},
     transport::tcp::{Role, Secret},
     typed::{CallError, OnDisk, State},
 };
@@ -136,7 +136,7 @@ pub(super) trait Handle: Send + Sync {
 /// A running server.
 pub(super) trait AnyServer: Send + Sync {
     fn main_group(&self) -> Arc<dyn Handle>;
-    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, GroupError>;
+    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError>;
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<GroupOverview>;
@@ -304,7 +304,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         Arc::new(Group::clone(&self.server))
     }
 
-    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, GroupError> {
+    fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError> {
         let (plan, state) = (&self.context.plan, (self.state)(group));
         let name = group_name(group).unwrap_or_default();
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {

@@ -12,7 +12,7 @@ use quorate::{
     FencingToken, GroupId, NodeId, SessionUsage, StateError,
     client::OperationError,
     runtime::{Failure, StopReason},
-    server::{Comparison, GroupError, GroupOverview, ServerError},
+    server::{Comparison, GroupOverview, ServerError},
 };
 
 use super::{
@@ -100,7 +100,7 @@ pub(super) struct Sample {
 /// Why a program has ended.
 pub(super) enum Exit {
     NotStarted(ServerError),
-    GroupNotStarted(GroupError),
+    GroupNotStarted(ServerError),
     /// The server has stopped, or one of its replicas.
     Stopped(StopReason),
 }
@@ -151,7 +151,7 @@ impl Program {
     }
 
     /// Starts each group that the operators want, and starts it again if it was created again.
-    fn start_groups(&self, context: &Context, output: &Arc<Mutex<Output>>) -> Result<(), GroupError> {
+    fn start_groups(&self, context: &Context, output: &Arc<Mutex<Output>>) -> Result<(), ServerError> {
         for group in 1..=context.plan.groups.len() {
             let started = self.group(group).map(|(incarnation, _)| incarnation);
             let (incarnation, placement, removed) = match &context.lock().groups[group] {
@@ -173,12 +173,7 @@ impl Program {
                     context.report(group, is_new);
                     self.add_group(context, group, (incarnation, handle), output);
                 }
-                Err(
-                    GroupError::Undecided(_)
-                    | GroupError::Stopped(_)
-                    | GroupError::Placement { .. }
-                    | GroupError::Removed(_),
-                ) => {}
+                Err(ServerError::TimedOut(_) | ServerError::Stopped(_) | ServerError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -2,11 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate::{
-    Server, logging,
-    server::{JoinError, ServerError},
-    transport::tcp::Secret,
-};
+use quorate::{Server, logging, server::ServerError, transport::tcp::Secret};
 use quorate_simulator::{
     disk::{SimulatedFileSystem, Unsynced},
     os::{self, Config, Machine, Os, Task, sleep},
@@ -80,8 +76,7 @@ fn initial_members_are_told_to_start_again_only_when_it_is_certain_that_no_clust
         let ends =
             machines.each_ref().map(|machine| start(machine, &ADDRESSES)).map(|start| start.join().unwrap());
         let clusters: BTreeSet<_> = ends.iter().flatten().collect();
-        let is_told =
-            |end: &_| matches!(end, &Err(ServerError::Join(JoinError::EmptiedDuringBootstrap { .. })));
+        let is_told = |end: &Result<u64, ServerError>| matches!(end, Err(ServerError::Refused(text)) if text.contains("empty their directories"));
         let was_told = ends.iter().any(is_told);
         assert_eq!(clusters.len(), usize::from(!was_told), "{ends:?}");
         was_told

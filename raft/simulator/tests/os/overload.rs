@@ -9,16 +9,19 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use quorate::{
-    GroupId, Replicated, Server, TcpOptions,
+    GroupId, Replicated, Server, ServerBuilder, TcpOptions,
     client::Client,
-    internals::{Load, RawClient},
+    internals::{Load, RawClient, Verdict},
     logging::discard,
 };
-use quorate_simulator::os::{self, Config, sleep};
+use quorate_simulator::os::{self, Config, Link, sleep};
 use serde::{Deserialize, Serialize};
 
 use crate::{SECOND, cluster::ADDRESSES, machine};
+
+const MIB: usize = 1 << 20;
 
 /// A state whose commands and queries take as many milliseconds as the caller asks for.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -101,14 +104,18 @@ fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
     }
 }
 
-/// The commands in the window take five seconds, which is longer than a read waits for a state machine that hangs.
+/// The commands in the window take five seconds, which is longer than a read waits for a state machine that hangs, or for a leader.
 #[test]
 fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
     let outcome = os::run(Config::new(1), |os| {
         machine(&os, 1).start_process("server").spawn("main", || {
             let builder = Server::open("/data").listen(ADDRESSES[0]).insecure().logger(discard());
             builder
-                .configure(|config| config.disk.segment_bytes = 64 << 10)
+                .configure(|config| {
+                    config.disk.segment_bytes = 64 << 10;
+                    // Most of the backlog is not even passed to the applier.
+                    (config.raft.max_applying_bytes, config.node.request_timeout) = (100, Some(2 * SECOND));
+                })
                 .start(Slow::default())
                 .unwrap()
                 .wait()
@@ -123,6 +130,101 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
         }
         sleep(SECOND);
         modest.query(0).unwrap();
+    });
+    assert_eq!(outcome.result, Ok(()));
+}
+
+fn open<S: Replicated>(directory: &str, address: &str) -> ServerBuilder<S> {
+    let builder = Server::open(directory).listen(address).insecure().logger(discard());
+    builder.configure(|config| config.disk.segment_bytes = 64 << 10)
+}
+
+/// Each server commits one command at a time, so a batch takes five seconds on each, and all of them 82 s.
+#[test]
+fn a_client_that_cannot_reach_the_leader_stops_moving_its_commands_between_slow_servers() {
+    let outcome = os::run(Config::new(1), |os| {
+        os.set_default_link(Link { min_latency: SECOND / 50, max_latency: SECOND / 50, ..Link::default() });
+        let (machines, outside) = ([1, 2, 3].map(|number| machine(&os, number)), machine(&os, 9));
+        let starts = [0, 1, 2].map(|at| {
+            let builder =
+                move || open("/data", ADDRESSES[at]).configure(|config| config.max_client_commands = 1);
+            let start = move || builder().cluster(ADDRESSES).start(Slow::default()).unwrap();
+            machines[at].start_process("server").spawn("main", start)
+        });
+        let servers = starts.map(|start| start.join().unwrap());
+        sleep(5 * SECOND);
+        let leader =
+            servers.iter().position(|it| it.status().core.leader == Some(it.status().core.id)).unwrap();
+        os.set_refusing(outside.host(), machines[leader].host(), true);
+        let client = outside.start_process("client").spawn("main", || {
+            let client = Client::<Slow>::builder(ADDRESSES).connect();
+            let calls: Vec<_> = (0..1_024).map(|_| client.call_async(0)).collect();
+            calls.into_iter().all(|mut call| call.wait(Duration::MAX).is_ok())
+        });
+        assert_eq!(client.join_timeout(200 * SECOND).ok(), Some(Some(true)));
+    });
+    assert_eq!(outcome.result, Ok(()));
+}
+
+/// A command sets the size of the state, and a query that of its reply.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Large(Bytes);
+
+impl Replicated for Large {
+    type Command = usize;
+    type Reply = Bytes;
+
+    fn apply(&mut self, size: usize) -> Bytes {
+        self.0 = vec![0; size].into();
+        Bytes::new()
+    }
+
+    fn query(&self, size: &usize) -> Option<Bytes> {
+        Some(vec![0; *size].into())
+    }
+}
+
+#[test]
+fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
+    let outcome = os::run(Config::new(1), |os| {
+        let starts = [(1, MIB), (2, 256 * MIB)].map(|(number, budget)| {
+            machine(&os, number).start_process("server").spawn("main", move || {
+                let builder =
+                    open("/data", ADDRESSES[usize::from(number) - 1]).cluster(ADDRESSES[..2].iter().copied());
+                let server = builder.configure(|config| config.max_client_bytes = budget).start(()).unwrap();
+                let group = server.group("far").on([ADDRESSES[1]]).start(Large::default()).unwrap();
+                group.call(0).unwrap();
+                (server, group.id().unwrap())
+            })
+        });
+        let [(near, group), _far] = starts.map(|start| start.join().unwrap());
+        let metric = |name: &str| {
+            let page = near.metrics().render();
+            let line =
+                page.lines().find(|line| line.starts_with("quorate_client") && line.contains(name)).unwrap();
+            line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()
+        };
+        let mut greedy = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        greedy.send_load(group, Load::Query, &quorate::typed::encode(&(MIB / 64)).unwrap(), 256).unwrap();
+        sleep(SECOND / 2);
+        assert!(metric("refused") > 0 && metric("disconnected") == 0);
+        assert!((MIB / 2..MIB + MIB / 8).contains(&metric("quorate_client_bytes")));
+        assert!(greedy.receive_load().unwrap());
+    });
+    assert_eq!(outcome.result, Ok(()));
+}
+
+/// For a backup, a server reads the copies of the others one after the other.
+#[test]
+fn a_download_waits_for_a_server_that_reads_it_late() {
+    let outcome = os::run(Config::new(1), |os| {
+        let start = || open("/data", ADDRESSES[0]).start(Large::default()).unwrap();
+        let _server = machine(&os, 1).start_process("server").spawn("main", start).join().unwrap();
+        Client::<Large>::builder([ADDRESSES[0]]).connect().call(MIB).unwrap();
+        let mut reader = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        reader.send(0, &[1, 7]).unwrap();
+        sleep(30 * SECOND);
+        while reader.receive().unwrap().1 != Verdict::Served("Done".to_owned()) {}
     });
     assert_eq!(outcome.result, Ok(()));
 }

@@ -9,12 +9,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
+use crate::task::join_all;
 use crate::{
     client::connection::ConnectionPool,
     env::{self, Instant},
     group::GroupId,
     protocol::{Comparison, DigestRequest, DigestResponse, ReplicaDigest, Request, Response},
-    task::{any, sleep},
+    task::sleep,
     util::backoff::Backoff,
 };
 
@@ -115,15 +116,10 @@ impl Comparer<'_> {
 
     /// Sends a request to these servers at the same time.
     async fn ask(&self, id: u64, servers: Vec<u64>, request: DigestRequest) -> Responses {
-        let mut responses = Responses::new();
-        let calls: Vec<_> =
-            servers.into_iter().map(|server| self.call(server, id, request.clone())).collect();
-        any(calls, |(server, response)| {
-            responses.insert(server, response);
-            false
-        })
-        .await;
-        responses
+        join_all(servers.into_iter().map(|server| self.call(server, id, request.clone())))
+            .await
+            .into_iter()
+            .collect()
     }
 
     async fn call(&self, server: u64, id: u64, request: DigestRequest) -> (u64, DigestResponse) {

@@ -11,7 +11,6 @@ use std::{fmt, path::Path, sync::Arc, time::Duration};
 
 pub(super) use self::remote::RemoteAdmin;
 pub(crate) use self::{
-    backup::Download,
     comparer::{Comparer, Contact},
     health::{Impairment, Reports},
     reports::report_in,

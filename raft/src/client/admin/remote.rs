@@ -10,9 +10,10 @@ use crate::{
     env::{Instant, sync::Mutex, thread},
     group::GroupId,
     protocol::{AdminRequest, Reason, Request, Response},
-    runtime::{Outcome, RefusalReason},
+    runtime::Outcome,
     util::backoff::Backoff,
 };
+use crate::{runtime::Completion, typed::CallError};
 
 /// An operation that a server has begun fails if for this time no server that knows a leader has responded. This is
 /// longer than the usual timeout, because a new leader may have to be elected during the operation, and a user who repeats
@@ -52,18 +53,19 @@ impl RemoteAdmin {
     ) -> Result<Response, OperationError> {
         let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
         loop {
-            match self.router.send(request).wait(timeout.saturating_sub(begin.elapsed())) {
-                Ok(Outcome::Applied(Response::Failed(reason))) => return refused(reason),
-                Ok(Outcome::Applied(Response::NotUnderstood)) => return not_understood(),
-                Ok(Outcome::Applied(Response::Refused { reason: Reason::Forbidden { needs }, .. })) => {
-                    return refused(RefusalReason::Forbidden { needs }.to_string());
+            let (completion, ticket) = Completion::ticket();
+            self.router.send(request, Box::new(|result| completion.complete(Outcome::Applied(result))));
+            let outcome = ticket.wait(timeout.saturating_sub(begin.elapsed())).ok();
+            match outcome.and_then(Outcome::applied).unwrap_or(Err(CallError::UNANSWERED)) {
+                Ok(Response::Failed(reason)) => return refused(reason),
+                Ok(Response::NotUnderstood) => return not_understood(),
+                Ok(Response::Refused { reason: Reason::Forbidden { needs }, .. }) => {
+                    return refused(CallError::Forbidden { needs }.to_string());
                 }
                 // If the connection was lost, the server may have stopped because it was removed.
-                Ok(Outcome::Applied(Response::Refused { .. }) | Outcome::Unknown(_)) | Err(_) => {
-                    is_cluster_known = true;
-                }
-                Ok(Outcome::Applied(response)) => return Ok(response),
-                Ok(Outcome::NotAccepted(_)) => {}
+                Ok(Response::Refused { .. }) | Err(CallError::Unknown(_)) => is_cluster_known = true,
+                Ok(response) => return Ok(response),
+                Err(_) => {}
             }
             if !is_cluster_known || begin.elapsed() >= timeout {
                 return Err(OperationError::Unreachable(self.router.last_errors().to_string()));

@@ -8,6 +8,7 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use super::remote::{RemoteAdmin, not_understood};
+use crate::typed::CallError;
 use crate::{
     client::{
         connection::Connection,
@@ -16,7 +17,7 @@ use crate::{
     env::Instant,
     group::GroupId,
     protocol::{GroupOverview, GroupRequest, Reason, ReplicaReport, Request, Response, ServerReport},
-    runtime::{Outcome, RefusalReason, Ticket},
+    runtime::{Outcome, Ticket},
     transport::tcp::{HandshakeError, Role},
 };
 
@@ -45,7 +46,7 @@ impl RemoteAdmin {
             }
         }
         if servers.iter().all(|server| server.report.is_err()) {
-            let forbidden = RefusalReason::Forbidden { needs: Role::Admin }.to_string();
+            let forbidden = CallError::Forbidden { needs: Role::Admin }.to_string();
             if servers.iter().any(|server| server.report.as_ref().err() == Some(&forbidden)) {
                 return Err(OperationError::Refused(forbidden));
             }
@@ -184,7 +185,7 @@ pub(crate) fn report_in<T: DeserializeOwned>(response: Response) -> Result<T, St
             serde_json::from_slice(&json).map_err(|error| format!("its report is not understood: {error}"))
         }
         Response::Refused { reason: Reason::Forbidden { needs }, .. } => {
-            Err(RefusalReason::Forbidden { needs }.to_string())
+            Err(CallError::Forbidden { needs }.to_string())
         }
         Response::InProgress(obstacle) if !obstacle.is_empty() => Err(obstacle),
         Response::NoMember => Err("it does not belong to a cluster yet".to_owned()),

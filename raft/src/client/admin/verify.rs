@@ -7,11 +7,12 @@ use super::{
     comparer::{Comparer, Contact},
     remote::RemoteAdmin,
 };
+use crate::task::join_all;
 use crate::{
     client::operation::{AdminBackend as _, OperationError},
     group::GroupId,
     protocol::{Comparison, GroupOverview},
-    task::{any, block_on},
+    task::block_on,
 };
 
 /// The number of groups that are compared at the same time.
@@ -23,14 +24,10 @@ impl RemoteAdmin {
         let servers = self.reports()?;
         let mut comparisons = vec![block_on(self.comparer(None, &servers).run())];
         for groups in self.groups()?.chunks(CONCURRENT_GROUPS) {
-            let mut done = Vec::new();
             let runs = groups
                 .iter()
                 .map(|group| async { (group.id, self.comparer(Some(group), &servers).run().await) });
-            block_on(any(runs, |comparison| {
-                done.push(comparison);
-                false
-            }));
+            let mut done = block_on(join_all(runs));
             done.sort_by_key(|(group, _)| *group);
             comparisons.extend(done.into_iter().map(|(_, comparison)| comparison));
         }

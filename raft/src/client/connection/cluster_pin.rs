@@ -22,6 +22,7 @@ use crate::{
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.
+#[derive(Default)]
 pub(crate) struct ClusterPin {
     /// `None` until the first contact with a member of a cluster.
     id: Mutex<Option<u64>>,
@@ -35,24 +36,14 @@ pub(crate) struct ClusterPin {
 impl ClusterPin {
     /// Returns the pin of a program that does not run a server.
     pub(in crate::client) fn of_client(id: Option<u64>, follows_successors: bool) -> Arc<Self> {
-        Arc::new(Self {
-            id: Mutex::new(id),
-            generation: AtomicU64::new(0),
-            learns_id: true,
-            follows_successors,
-        })
+        Arc::new(Self { id: Mutex::new(id), learns_id: true, follows_successors, ..Self::default() })
     }
 
     /// Returns the pin of a server that sends requests to other servers. It does not follow a restored cluster, because
     /// its own replicas stay in the old cluster, and its program would see a mixture of both. A server that has no
     /// cluster yet talks to all servers.
     pub(crate) fn of_server(id: Option<u64>) -> Arc<Self> {
-        Arc::new(Self {
-            id: Mutex::new(id),
-            generation: AtomicU64::new(0),
-            learns_id: false,
-            follows_successors: false,
-        })
+        Arc::new(Self { id: Mutex::new(id), learns_id: false, follows_successors: false, ..Self::default() })
     }
 
     pub(in crate::client) fn id(&self) -> Option<u64> {

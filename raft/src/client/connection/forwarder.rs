@@ -10,11 +10,12 @@ use super::{
     router::{Preference, Router},
     target::Target,
 };
+use crate::typed::CallError;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
     protocol::{GroupRequest, Reason, Request, Response},
-    runtime::{Completion, Outcome, RefusalReason, Ticket},
+    runtime::{Completion, Outcome, Ticket},
 };
 
 /// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups first.
@@ -52,19 +53,16 @@ impl Forwarder {
         drop(routers);
         completion.mark_in_doubt();
         let in_flight = Arc::clone(&self.in_flight);
-        router.send(&Request::Forwarded { group, request }).on_done(move |outcome| {
+        let on_response = move |result| {
             drop(in_flight);
-            completion.complete(Outcome::Applied(match outcome {
-                Outcome::Applied(response) => response,
-                Outcome::NotAccepted(refusal) => Response::refused(match refusal.reason {
-                    RefusalReason::Busy
-                    | RefusalReason::TooLarge { .. }
-                    | RefusalReason::StateMachineFailed { .. } => refusal.reason.into(),
-                    _ => Reason::NoReplica,
-                }),
-                Outcome::Unknown(_) => Response::Unknown,
+            completion.complete(Outcome::Applied(match result {
+                Ok(response) => response,
+                Err(CallError::Unknown(_)) => Response::Unknown,
+                Err(CallError::NotAccepted(refusal)) => Response::refused(refusal.reason.into()),
+                Err(_) => Response::refused(Reason::NoReplica),
             }));
-        });
+        };
+        router.send(&Request::Forwarded { group, request }, Box::new(on_response));
         ticket
     }
 }

@@ -2,6 +2,7 @@
 //! [`ConnectionPool`].
 
 mod cluster_pin;
+mod download;
 mod forwarder;
 mod last_errors;
 mod pool;
@@ -10,10 +11,14 @@ mod router_state;
 mod stream;
 mod target;
 
-pub(super) use self::router::{Preference, Router};
 pub(crate) use self::{
     cluster_pin::ClusterPin,
+    download::Download,
     forwarder::Forwarder,
     pool::{Connection, ConnectionPool, RpcError},
     target::Target,
+};
+pub(super) use self::{
+    router::{Preference, Router},
+    stream::RpcResult,
 };

@@ -5,9 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    mem,
+    fmt, io, mem,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -15,8 +15,11 @@ use std::{
 
 use super::{
     cluster_pin::ClusterPin,
-    stream::{OnResponse, Outgoing, QUEUED_MAX, Stream},
+    download::Download,
+    stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
+use crate::transport::tcp::{ServerConnection, Socket};
+use crate::typed::CallError;
 use crate::{
     consensus::NodeId,
     env::{
@@ -34,6 +37,9 @@ use crate::{
 
 /// A write fails if the server accepts no byte for this time, although it sends pongs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A download fails if no byte arrives for this time. A server that is still preparing the data sends pongs.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An address, and the node that a connection expects there.
 type Endpoint = (String, Option<NodeId>);
@@ -58,6 +64,7 @@ struct Dialer {
     is_closed: AtomicBool,
     /// The addresses that the servers have reported.
     members: Mutex<Vec<String>>,
+    downloads: Mutex<Vec<Weak<Socket>>>,
 }
 
 /// Sends requests to one server, if it belongs to the pool's cluster. Connects again when necessary.
@@ -96,9 +103,8 @@ impl ConnectionPool {
         pin: Arc<ClusterPin>,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let dialer =
-            Arc::new(Dialer { tcp, pin, is_closed: AtomicBool::new(false), members: Mutex::default() });
-        Self::with(dialer, Arc::new(seeds))
+        let (is_closed, members, downloads) = Default::default();
+        Self::with(Arc::new(Dialer { tcp, pin, is_closed, members, downloads }), Arc::new(seeds))
     }
 
     fn with(dialer: Arc<Dialer>, seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>) -> Arc<Self> {
@@ -170,6 +176,7 @@ impl ConnectionPool {
     /// Closes all connections, and opens no more.
     pub(crate) fn close(&self) {
         self.dialer.is_closed.store(true, Ordering::SeqCst);
+        self.dialer.downloads.lock().iter().filter_map(Weak::upgrade).for_each(|socket| socket.shut());
         let connections: Vec<_> = self.connections.lock().values().cloned().collect();
         for connection in connections {
             connection.state.lock().stream.iter().for_each(|stream| stream.close());
@@ -187,10 +194,12 @@ impl Dialer {
 }
 
 impl Connection {
-    /// Sends a request, and returns a ticket for the response. Does not wait.
+    /// Sends a request, and returns a ticket that is applied if there is a response. Does not wait.
     pub(crate) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
         let (completion, ticket) = Completion::ticket();
-        self.send_with(request, Box::new(|outcome| completion.complete(outcome)));
+        let on_response =
+            |result: RpcResult| drop(result.map(|response| completion.complete(Outcome::Applied(response))));
+        self.send_with(request, Box::new(on_response));
         ticket
     }
 
@@ -224,7 +233,7 @@ impl Connection {
             stream.send(outgoing);
         } else if state.queue.len() >= QUEUED_MAX {
             drop(state);
-            outgoing.refuse(RefusalReason::Busy);
+            outgoing.refuse(CallError::refused(RefusalReason::Busy));
         } else {
             state.queue.push(outgoing);
             self.connect(state);
@@ -255,29 +264,45 @@ impl Connection {
             return self.fail(None);
         }
         let connection = Arc::clone(self);
-        let thread = thread::Builder::new().name("quorate-client".to_owned());
-        if let Err(error) = thread.spawn(move || connection.run()) {
+        if let Err(error) = thread::spawn("quorate-client", move || connection.run()) {
             self.fail(Some(DialError::Unanswered(error)));
+        }
+    }
+
+    /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
+    fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), DialError> {
+        let (connection, generation) = self.dialer.pin.connect(&self.address, &self.dialer.tcp, timeout)?;
+        match self.node.filter(|node| *node != connection.node) {
+            Some(expected) => Err(HandshakeError::OtherNode { found: connection.node, expected }.into()),
+            None => Ok((connection, generation)),
+        }
+    }
+
+    /// Begins a download. Blocks while it connects.
+    pub(crate) fn download(&self, request: &Request) -> io::Result<Download> {
+        let failed = |error: &dyn fmt::Display| io::Error::other(format!("{}: {error}", self.address));
+        let (connection, _) = self.dial(DOWNLOAD_TIMEOUT).map_err(|error| failed(&error))?;
+        let download = Download::begin(&self.address, connection, request).map_err(|error| failed(&error))?;
+        let mut downloads = self.dialer.downloads.lock();
+        downloads.retain(|socket| socket.strong_count() > 0);
+        downloads.push(Arc::downgrade(&download.socket));
+        if self.dialer.is_closed.load(Ordering::SeqCst) {
+            Err(failed(&"this server is stopping"))
+        } else {
+            Ok(download)
         }
     }
 
     /// Connects, and reads the responses of the server until the stream ends.
     fn run(self: Arc<Self>) {
         let dialer = Arc::clone(&self.dialer);
-        let Dialer { tcp, pin, is_closed, .. } = &*dialer;
-        let (stream, reading) = match pin.connect(&self.address, tcp, WRITE_TIMEOUT) {
-            Ok((connection, generation)) => match self.node.filter(|node| *node != connection.node) {
-                None => Stream::new(connection, Arc::clone(pin), generation),
-                Some(expected) => {
-                    let found = connection.node;
-                    return self.fail(Some(HandshakeError::OtherNode { found, expected }.into()));
-                }
-            },
+        let (stream, reading) = match self.dial(WRITE_TIMEOUT) {
+            Ok((connection, generation)) => Stream::new(connection, Arc::clone(&dialer.pin), generation),
             Err(error) => return self.fail(Some(error)),
         };
         let connected = ConnectionState { stream: Some(Arc::clone(&stream)), ..ConnectionState::default() };
         let before = mem::replace(&mut *self.state.lock(), connected);
-        if is_closed.load(Ordering::SeqCst) {
+        if dialer.is_closed.load(Ordering::SeqCst) {
             stream.close();
         }
         before.queue.into_iter().for_each(|outgoing| stream.send(outgoing));
@@ -297,16 +322,16 @@ impl Connection {
     fn fail(&self, error: Option<DialError>) {
         let reason = match error {
             Some(DialError::Handshake(HandshakeError::OtherCluster { expected, found })) => {
-                RefusalReason::OtherCluster { expected, found }
+                CallError::OtherCluster { expected, found, was_sent: false }
             }
-            _ => RefusalReason::Unreachable,
+            _ => CallError::unreachable(),
         };
         let mut state = self.state.lock();
         (state.is_connecting, state.error) = (false, error.map(Arc::new));
         let queue = mem::take(&mut state.queue);
         // Complete the requests without holding the lock, because callbacks may send new ones.
         drop(state);
-        queue.into_iter().for_each(|outgoing| outgoing.refuse(reason));
+        queue.into_iter().for_each(|outgoing| outgoing.refuse(reason.clone()));
     }
 }
 

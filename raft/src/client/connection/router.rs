@@ -18,25 +18,21 @@
 //! While a server does not respond or knows no leader, the client also sends a probe that the others answer only when there
 //! is a leader. So it learns of a new one when that is elected, and not with its next probe or attempt.
 
-use std::{
-    collections::BTreeSet,
-    mem,
-    sync::{Arc, Weak},
-    task::{Wake, Waker},
-    time::Duration,
-};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
+use super::stream::RpcResult;
 use super::{
     pool::{Connection, ConnectionPool},
     router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse},
     target::{Lookup, Target},
 };
+use crate::typed::CallError;
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     protocol::{GroupRequest, Request, Response, Routing},
-    runtime::{Completion, Outcome, RefusalReason, Ticket, UnknownReason},
+    runtime::{Completion, Outcome, Ticket},
     task::wake_after,
 };
 
@@ -60,7 +56,7 @@ pub(in crate::client) struct Router {
 }
 
 /// The servers that have certainly not executed a request, each with the reason.
-type Skipped = Vec<(String, RefusalReason)>;
+type Skipped = Vec<(String, CallError)>;
 
 impl Router {
     pub(in crate::client) fn new(
@@ -77,11 +73,8 @@ impl Router {
     }
 
     /// Sends any request to a server of the group. Does not wait.
-    pub(in crate::client) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
-        let (mut completion, ticket) = Completion::ticket();
-        completion.mark_in_doubt();
-        self.attempt(request, Box::new(|outcome| completion.complete(outcome)), Vec::new());
-        ticket
+    pub(in crate::client) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
+        self.attempt(request, on_response, Vec::new());
     }
 
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
@@ -97,13 +90,13 @@ impl Router {
         }
         let router = Arc::clone(self);
         let on_found = move |outcome| match outcome {
-            Outcome::Applied(Response::Group(group)) => {
+            Ok(Response::Group(group)) => {
                 router.target.suggest(group);
                 router.state.lock().probed_at = None;
                 router.send_to_group(request, on_response);
             }
             // The request itself was not sent yet.
-            Outcome::Unknown(_) => on_response(Outcome::refused(RefusalReason::Unreachable, None)),
+            Err(CallError::Unknown(_)) => on_response(Err(CallError::unreachable())),
             outcome => on_response(outcome),
         };
         let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
@@ -144,7 +137,7 @@ impl Router {
         let mut state = self.state.lock();
         let Some(connection) = self.choose(&mut state, &skipped) else {
             drop(state);
-            return on_response(Outcome::refused(reason_of(&skipped), None));
+            return on_response(Err(error_of(&skipped)));
         };
         debug_assert!(
             skipped.iter().all(|(tried, _)| *tried != connection.address),
@@ -166,17 +159,17 @@ impl Router {
             self.probe(&connection.address, Probe::AtOnce);
         }
         if starts_timer {
-            StallTimer::start(self);
+            self.start_stall_timer();
         }
         let (router, source, again) = (Arc::clone(self), Arc::clone(&connection), request.clone());
-        let on_outcome = move |outcome: Outcome<Response>| {
+        let on_outcome = move |outcome: RpcResult| {
             let mut state = router.state.lock();
             // The request may have been moved to another server meanwhile. Its response still shows that this one works.
             // Otherwise later requests, which wait behind it, would be moved too, again and again.
-            state.record(&source, &outcome);
+            state.record(&source, &outcome, now.elapsed());
             let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
             drop(state);
-            if let Outcome::Applied(Response::Refused { redirect: Some(address), .. }) = &outcome {
+            if let Ok(Response::Refused { redirect: Some(address), .. }) = &outcome {
                 router.probe(address, Probe::AtOnce);
             }
             let Some(reason) = reason_to_skip(&outcome) else { return on_response(outcome) };
@@ -232,6 +225,20 @@ impl Router {
         has_timer
     }
 
+    /// [Checks](Self::check_stalls) this router at intervals, while it has requests in flight.
+    fn start_stall_timer(self: &Arc<Self>) {
+        let (router, started) = (Arc::downgrade(self), Instant::now());
+        wake_after(CHECK_INTERVAL, move || {
+            let Some(router) = router.upgrade() else { return };
+            if started.elapsed() < CHECK_INTERVAL {
+                // The system cannot start the timer's thread. The next request tries again.
+                router.state.lock().has_timer = false;
+            } else if router.check_stalls() {
+                router.start_stall_timer();
+            }
+        });
+    }
+
     /// Asks a server where the group runs, unless it has not responded to the last such request yet.
     fn probe(self: &Arc<Self>, address: &str, probe: Probe) {
         if address.is_empty() || !self.state.lock().probing.insert((probe, address.to_owned())) {
@@ -244,20 +251,20 @@ impl Router {
             state.probing.remove(&(probe, source.address.clone()));
             let is_last = state.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
             let (leads, has_no_leader) = match &outcome {
-                Outcome::Applied(Response::Routing(routing)) => {
+                Ok(Response::Routing(routing)) => {
                     (routing.leads, routing.has_replica && routing.leader.is_none())
                 }
-                Outcome::Applied(_) | Outcome::NotAccepted(_) | Outcome::Unknown(_) => (false, false),
+                _ => (false, false),
             };
             let ends_wait = probe == Probe::AwaitLeader && (leads || has_no_leader || is_last);
             let waiters = if ends_wait { mem::take(&mut state.leader_waiters) } else { Vec::new() };
             match outcome {
-                Outcome::Applied(Response::Routing(routing)) => {
+                Ok(Response::Routing(routing)) => {
                     drop(state);
                     router.on_routing(&source, routing, group == router.target.id());
                 }
-                Outcome::Applied(_) => drop(state),
-                Outcome::NotAccepted(_) | Outcome::Unknown(_) => {
+                Ok(_) => drop(state),
+                Err(_) => {
                     state.errors.record(&source.address, source.last_error().to_string());
                     drop(state);
                 }
@@ -330,7 +337,7 @@ impl Router {
         }
         drop(state);
         for request in moved {
-            (request.on_response)(Outcome::Unknown(UnknownReason::Undecided));
+            (request.on_response)(Err(CallError::UNDECIDED));
         }
         better
             .iter()
@@ -341,38 +348,11 @@ impl Router {
 
 /// Returns why no server could be reached. The client gives up only if all of them belong to other clusters, because a
 /// server that is down may come back with its own. It also gives up if the state has failed on all servers that answer.
-fn reason_of(skipped: &Skipped) -> RefusalReason {
-    let mut reasons = skipped.iter().map(|(_, reason)| *reason);
-    if let Some(failed) = reasons.find(|reason| matches!(reason, RefusalReason::StateMachineFailed { .. })) {
-        return failed;
-    }
-    match skipped.first() {
-        Some((_, first)) if skipped.iter().all(|(_, reason)| *reason != RefusalReason::Unreachable) => *first,
-        _ => RefusalReason::Unreachable,
-    }
-}
-
-/// [Checks](Router::check_stalls) a router at intervals, while it has requests in flight.
-struct StallTimer {
-    router: Weak<Router>,
-    started: Instant,
-}
-
-impl StallTimer {
-    fn start(router: &Arc<Router>) {
-        let timer = Self { router: Arc::downgrade(router), started: Instant::now() };
-        wake_after(CHECK_INTERVAL, Waker::from(Arc::new(timer)));
-    }
-}
-
-impl Wake for StallTimer {
-    fn wake(self: Arc<Self>) {
-        let Some(router) = self.router.upgrade() else { return };
-        if self.started.elapsed() < CHECK_INTERVAL {
-            // The system cannot start the timer's thread. The next request tries again.
-            router.state.lock().has_timer = false;
-        } else if router.check_stalls() {
-            Self::start(&router);
-        }
-    }
+fn error_of(skipped: &Skipped) -> CallError {
+    let rank = |error: &&CallError| match error {
+        CallError::NotAccepted(_) => 0,
+        CallError::Unreachable(_) => 1,
+        _ => 2,
+    };
+    skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
 }

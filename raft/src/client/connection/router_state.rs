@@ -6,15 +6,17 @@ use std::{
     time::Duration,
 };
 
+use super::stream::RpcResult;
 use super::{
     last_errors::LastErrors,
     pool::Connection,
     stream::{CHECK_INTERVAL, OnResponse},
 };
+use crate::typed::CallError;
 use crate::{
     env::Instant,
     protocol::{GroupRequest, Read, Reason, Request, Response},
-    runtime::{Completion, Outcome, RefusalReason},
+    runtime::Completion,
 };
 
 /// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
@@ -36,7 +38,7 @@ pub(super) struct RouterState {
     pub(super) is_forwarded: bool,
     /// Whether it has said that it leads.
     pub(super) is_leader: bool,
-    /// How often commands were moved to a server that does not lead, since the last response.
+    /// How often commands were moved to a server that does not lead, since the last quick response.
     pub(super) reroutes: u32,
     /// The server from which commands were last moved away. A server that forwards them is better than that one.
     pub(super) avoided: Option<String>,
@@ -54,7 +56,7 @@ pub(super) struct RouterState {
     /// The requests that are in flight, by their numbers.
     pub(super) in_flight: BTreeMap<u64, InFlight>,
     pub(super) next_number: u64,
-    /// Whether a [`StallTimer`] is running.
+    /// Whether the timer that checks for stalls is running.
     pub(super) has_timer: bool,
 }
 
@@ -101,19 +103,18 @@ impl RouterState {
         }
     }
 
-    /// Records whether and how a server has responded. Leaves it if another one may do better.
-    pub(super) fn record(&mut self, source: &Arc<Connection>, outcome: &Outcome<Response>) {
+    /// Records whether and how a server has responded to a request that `took` this time.
+    /// Leaves it if another one may do better.
+    pub(super) fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, took: Duration) {
         let error = match outcome {
-            Outcome::Applied(response) => error_in(response).map(str::to_owned),
+            Ok(response) => error_in(response).map(str::to_owned),
             // The request was too large, or there were too many requests.
-            Outcome::NotAccepted(_) if reason_to_skip(outcome).is_none() => return,
-            Outcome::NotAccepted(_) | Outcome::Unknown(_) => Some(source.last_error().to_string()),
+            Err(CallError::NotAccepted(_)) => return,
+            Err(_) => Some(source.last_error().to_string()),
         };
         let is_current = self.is_current(source);
-        let is_transferring = matches!(
-            outcome,
-            Outcome::Applied(Response::Refused { reason: Reason::TransferringLeadership, .. })
-        );
+        let is_transferring =
+            matches!(outcome, Ok(Response::Refused { reason: Reason::TransferringLeadership, .. }));
         if is_current && (error.is_some() || is_transferring) {
             self.probe_after = Some(PROBE_SOON);
         }
@@ -128,7 +129,9 @@ impl RouterState {
             None => {
                 self.errors.clear(&source.address);
                 if is_current {
-                    (self.responded_at, self.reroutes) = (Some(Instant::now()), 0);
+                    self.responded_at = Some(Instant::now());
+                    // If all servers are slow, the client must stay patient, or it would leave a backlog of copies on each.
+                    self.reroutes = if took < REROUTE_AFTER { 0 } else { self.reroutes };
                 }
             }
         }
@@ -189,20 +192,18 @@ fn error_in(response: &Response) -> Option<&'static str> {
     })
 }
 
-/// Returns a reason if the server has certainly not executed the request, and another one can be tried at once.
-pub(super) fn reason_to_skip(outcome: &Outcome<Response>) -> Option<RefusalReason> {
+/// Returns an error if the server has certainly not executed the request, and another one can be tried at once.
+pub(super) fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
-        Outcome::NotAccepted(refusal) => Some(refusal.reason).filter(|reason| {
-            matches!(reason, RefusalReason::Unreachable | RefusalReason::OtherCluster { .. })
-        }),
-        Outcome::Applied(
+        Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
+        Ok(
             Response::Refused { reason: Reason::NoReplica | Reason::Stopped, .. }
             | Response::NoMember
             | Response::NoGroup,
-        ) => Some(RefusalReason::Unreachable),
-        &Outcome::Applied(Response::Refused { reason: Reason::StateMachineFailed { index }, .. }) => {
-            Some(RefusalReason::StateMachineFailed { index })
+        ) => Some(CallError::unreachable()),
+        &Ok(Response::Refused { reason: reason @ Reason::StateMachineFailed { .. }, .. }) => {
+            Some(reason.into())
         }
-        Outcome::Applied(_) | Outcome::Unknown(_) => None,
+        _ => None,
     }
 }

@@ -8,14 +8,14 @@ use std::{
     collections::{BTreeMap, VecDeque},
     io::Write as _,
     mem,
-    sync::{Arc, OnceLock, Weak},
-    task::{Wake, Waker},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::BytesMut;
 
 use super::cluster_pin::ClusterPin;
+use crate::typed::CallError;
 use crate::{
     consensus::LogIndex,
     env::{
@@ -25,7 +25,7 @@ use crate::{
         thread,
     },
     protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
-    runtime::{Consistency, Outcome, RefusalReason, UnknownReason},
+    runtime::{Consistency, RefusalReason},
     task::wake_after,
     transport::tcp::{
         Reading, ServerConnection, Socket, Writing,
@@ -53,8 +53,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The socket buffers can hold this number of bytes, so a write does not block while no more than these are unanswered.
 const BUFFERED_BYTES: usize = 64 << 10;
 
-/// Receives the outcome of a request.
-pub(in crate::client) type OnResponse = Box<dyn FnOnce(Outcome<Response>) + Send>;
+/// The response to a request, or why there is none. The request was not sent, unless the error is [`CallError::Unknown`].
+pub(in crate::client) type RpcResult = Result<Response, CallError>;
+
+pub(in crate::client) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 
 /// A request that has not been sent yet.
 pub(super) struct Outgoing {
@@ -90,6 +92,7 @@ pub(super) struct Stream {
     max_request_bytes: usize,
 }
 
+#[derive(Default)]
 struct Requests {
     unsent: VecDeque<Outgoing>,
     /// The requests that were sent but not answered yet, by their ids.
@@ -100,7 +103,7 @@ struct Requests {
     /// Whether a thread is writing.
     is_writing: bool,
     /// When the last response arrived. If the server owed none after that, when the next request was sent.
-    responded_at: Instant,
+    responded_at: Option<Instant>,
     /// The number of bytes that had been received at the last check.
     received_bytes: u64,
     /// The number of checks since a byte was received.
@@ -108,7 +111,7 @@ struct Requests {
     /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not read
     /// meanwhile, so the silence says nothing about the server.
     is_delivering: bool,
-    /// Whether a [`SilenceTimer`] is running.
+    /// Whether the timer that checks for silence is running.
     has_timer: bool,
     /// The client sends no further requests. The stream is closed after its last response.
     is_retired: bool,
@@ -132,8 +135,8 @@ impl Outgoing {
     }
 
     /// Tells the caller that the request was not sent.
-    pub(super) fn refuse(self, reason: RefusalReason) {
-        (self.caller.on_response)(Outcome::refused(reason, None));
+    pub(super) fn refuse(self, error: CallError) {
+        (self.caller.on_response)(Err(error));
     }
 }
 
@@ -147,21 +150,7 @@ impl Stream {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
         // No timeout is necessary, because the stream checks whether the server is alive.
         let _limit = socket.set_read_timeout(None);
-        let requests = Requests {
-            unsent: VecDeque::new(),
-            sent: BTreeMap::new(),
-            sent_bytes: 0,
-            sent_watches: 0,
-            is_writing: false,
-            responded_at: Instant::now(),
-            received_bytes: 0,
-            silent_checks: 0,
-            is_delivering: false,
-            has_timer: false,
-            is_retired: false,
-            is_over: false,
-        };
-        let (writing, requests, writer) = (Mutex::new(writing), Mutex::new(requests), OnceLock::new());
+        let (writing, requests, writer) = (Mutex::new(writing), Mutex::default(), OnceLock::new());
         (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
@@ -174,18 +163,22 @@ impl Stream {
     pub(super) fn send(self: &Arc<Self>, outgoing: Outgoing) {
         let (size, max) = (outgoing.frame.len() - frame::HEADER_LENGTH, self.max_request_bytes);
         if size > max {
-            return outgoing.refuse(RefusalReason::TooLarge { size, max });
+            return outgoing.refuse(CallError::refused(RefusalReason::TooLarge { size, max }));
         }
         if outgoing.generation.is_some_and(|generation| generation != self.generation) {
             // The caller tries again with a request for the restored cluster.
-            return outgoing.refuse(RefusalReason::NoLeader);
+            return outgoing.refuse(CallError::refused(RefusalReason::NoLeader));
         }
         let mut requests = self.requests.lock();
-        let is_full = requests.unsent.len() >= QUEUED_MAX && requests.responded_at.elapsed() >= STALL_TIMEOUT;
+        let is_full = requests.unsent.len() >= QUEUED_MAX
+            && requests.responded_at.is_some_and(|at| at.elapsed() >= STALL_TIMEOUT);
         if requests.is_over || is_full {
-            let reason = if requests.is_over { RefusalReason::Unreachable } else { RefusalReason::Busy };
             drop(requests);
-            return outgoing.refuse(reason);
+            return outgoing.refuse(if is_full {
+                CallError::refused(RefusalReason::Busy)
+            } else {
+                CallError::unreachable()
+            });
         }
         let is_alone = requests.unsent.is_empty() && requests.sent.len() == requests.sent_watches;
         let writes_at_once = is_alone && requests.sent_bytes + outgoing.frame.len() <= BUFFERED_BYTES;
@@ -215,7 +208,7 @@ impl Stream {
                 stream.upgrade().iter().for_each(|stream| while stream.write_batch() {});
             }
         };
-        let _started = thread::Builder::new().name("quorate-client-writer".to_owned()).spawn(write);
+        let _started = thread::spawn("quorate-client-writer", write);
         writer
     }
 
@@ -231,7 +224,7 @@ impl Stream {
         let starts_timer = !mem::replace(&mut requests.has_timer, true);
         drop(requests);
         if starts_timer {
-            SilenceTimer::start(self);
+            self.start_silence_timer();
         }
         let mut writing = self.writing.lock();
         if writing.write_all(&bytes).and_then(|()| writing.flush()).is_err() {
@@ -270,7 +263,7 @@ impl Stream {
                 _ => {}
             }
             let Some(caller) = self.requests.lock().take_caller(id) else { break };
-            (caller.on_response)(Outcome::Applied(response));
+            (caller.on_response)(Ok(response));
             let mut requests = self.requests.lock();
             requests.is_delivering = false;
             self.close_if_done(&requests);
@@ -287,9 +280,9 @@ impl Stream {
         };
         // Complete the requests without holding the lock, because callbacks may send new ones.
         for caller in sent.into_values() {
-            (caller.on_response)(Outcome::Unknown(UnknownReason::Disconnected));
+            (caller.on_response)(Err(CallError::UNANSWERED));
         }
-        unsent.into_iter().for_each(|outgoing| outgoing.refuse(RefusalReason::Unreachable));
+        unsent.into_iter().for_each(|outgoing| outgoing.refuse(CallError::unreachable()));
     }
 
     /// Returns whether the server has been silent for longer than the interval of its pongs explains.
@@ -315,6 +308,17 @@ impl Stream {
         }
     }
 
+    /// Checks at intervals whether the server is alive. This is necessary because a server whose machine has failed
+    /// does not close its connections.
+    fn start_silence_timer(self: &Arc<Self>) {
+        let stream = Arc::downgrade(self);
+        wake_after(CHECK_INTERVAL, move || {
+            if let Some(stream) = stream.upgrade().filter(|stream| stream.check_silence()) {
+                stream.start_silence_timer();
+            }
+        });
+    }
+
     /// Closes the stream if the server has been silent for too long. Returns whether to check again.
     fn check_silence(&self) -> bool {
         let mut requests = self.requests.lock();
@@ -335,7 +339,7 @@ impl Requests {
     /// Moves the next requests to `sent`, and returns their bytes. A large request is taken alone.
     fn take_batch(&mut self) -> BytesMut {
         if self.sent.is_empty() {
-            self.responded_at = Instant::now();
+            self.responded_at = Some(Instant::now());
         }
         let mut bytes = BytesMut::new();
         while let Some(next) = self.unsent.front()
@@ -360,27 +364,7 @@ impl Requests {
         let caller = self.sent.remove(&id)?;
         self.sent_bytes -= caller.bytes;
         self.sent_watches -= usize::from(caller.is_watch);
-        (self.responded_at, self.is_delivering) = (Instant::now(), true);
+        (self.responded_at, self.is_delivering) = (Some(Instant::now()), true);
         Some(caller)
-    }
-}
-
-/// Checks at intervals whether the server is alive. This is necessary because a server whose machine has failed
-/// does not close its connections.
-struct SilenceTimer(Weak<Stream>);
-
-impl SilenceTimer {
-    fn start(stream: &Arc<Stream>) {
-        wake_after(CHECK_INTERVAL, Waker::from(Arc::new(Self(Arc::downgrade(stream)))));
-    }
-}
-
-impl Wake for SilenceTimer {
-    fn wake(self: Arc<Self>) {
-        if let Some(stream) = self.0.upgrade()
-            && stream.check_silence()
-        {
-            Self::start(&stream);
-        }
     }
 }

@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
+use super::stream::RpcResult;
+use crate::typed::CallError;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
     protocol::{Reason, Response},
-    runtime::{Outcome, RefusalReason, UnknownReason},
 };
 
 /// The name of a group, and what is known about its id.
@@ -58,24 +59,24 @@ impl Target {
     }
 
     /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its caller.
-    pub(super) fn check(&self, id: GroupId, outcome: Outcome<Response>) -> Outcome<Response> {
+    pub(super) fn check(&self, id: GroupId, outcome: RpcResult) -> RpcResult {
         let mut lookup = self.lookup.lock();
         let is_in_use = *lookup == Lookup::Provisional(id);
         match outcome {
             _ if *lookup == Lookup::Final(id) => {}
-            Outcome::Applied(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
+            Ok(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
                 *lookup = Lookup::Final(id);
             }
             // Another request has found out meanwhile that this group was removed.
-            Outcome::Applied(Response::Applied(_) | Response::Read { .. }) => {
-                return Outcome::Unknown(UnknownReason::Undecided);
+            Ok(Response::Applied(_) | Response::Read { .. }) => {
+                return Err(CallError::UNDECIDED);
             }
-            Outcome::Applied(Response::Refused { reason: Reason::GroupRemoved, .. }) => {
+            Ok(Response::Refused { reason: Reason::GroupRemoved, .. }) => {
                 if is_in_use {
                     *lookup = Lookup::Unknown;
                 }
                 // The next attempt looks the name up again.
-                return Outcome::refused(RefusalReason::Unreachable, None);
+                return Err(CallError::unreachable());
             }
             _ => {}
         }
@@ -90,18 +91,18 @@ mod tests {
 
     #[test]
     fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
-        let removed = || Outcome::Applied(Response::refused(Reason::GroupRemoved));
-        let served = || Outcome::Applied(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
+        let removed = || Ok(Response::refused(Reason::GroupRemoved));
+        let served = || Ok(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
         let (target, old, new) = (Target::new("orders", None), GroupId(1), GroupId(2));
         target.suggest(old);
-        assert!(matches!(target.check(old, removed()), Outcome::NotAccepted(_)));
+        assert!(matches!(target.check(old, removed()), Err(CallError::Unreachable(_))));
         target.suggest(new);
         assert!(
-            matches!(target.check(old, served()), Outcome::Unknown(_)),
+            matches!(target.check(old, served()), Err(CallError::Unknown(_))),
             "a late response of the old group"
         );
-        assert!(matches!(target.check(new, served()), Outcome::Applied(_)));
-        assert!(matches!(target.check(new, removed()), Outcome::Applied(Response::Refused { .. })));
+        assert!(target.check(new, served()).is_ok());
+        assert!(matches!(target.check(new, removed()), Ok(Response::Refused { .. })));
         assert_eq!(target.id(), Some(new));
     }
 }

@@ -46,31 +46,27 @@ struct Remote {
     waiting: Mutex<Vec<Completion<()>>>,
 }
 
-type Held = (Completion<Replies>, Outcome<Replies>);
+type Held = (OnReplies, Result<Replies, CallError>);
 
 impl Remote {
-    fn outcome(&self, commands: &[SessionCommand]) -> Outcome<Replies> {
+    fn outcome(&self, commands: &[SessionCommand]) -> Result<Replies, CallError> {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
-            return Outcome::refused(RefusalReason::TooLarge { size: 2, max: 1 }, None);
+            return Err(refused(RefusalReason::TooLarge { size: 2, max: 1 }));
         }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
-            (Event::Unreachable, _) => return Outcome::refused(RefusalReason::Unreachable, None),
-            (Event::NoLeader, _) => return Outcome::refused(RefusalReason::NoLeader, None),
-            (Event::DiskFull, _) => return Outcome::refused(RefusalReason::StorageFull, None),
-            (Event::RequestLost, _) => return Outcome::Unknown(UnknownReason::Disconnected),
+            (Event::Unreachable, _) => return Err(CallError::unreachable()),
+            (Event::NoLeader, _) => return Err(refused(RefusalReason::NoLeader)),
+            (Event::DiskFull, _) => return Err(refused(RefusalReason::StorageFull)),
+            (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
                 assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
             }
             (Event::SessionEnded | Event::AnswerLost | Event::Delivered, _) => {}
         }
         let replies = commands.iter().map(|command| Some(replica.apply(command))).collect();
-        if event == Event::AnswerLost {
-            Outcome::Unknown(UnknownReason::Disconnected)
-        } else {
-            Outcome::Applied(replies)
-        }
+        if event == Event::AnswerLost { Err(CallError::UNANSWERED) } else { Ok(replies) }
     }
 
     fn hold(&self) {
@@ -81,29 +77,27 @@ impl Remote {
     fn release(&self) -> usize {
         let held = mem::take(self.held.lock().as_mut().expect("answers are held back"));
         let count = held.len();
-        held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+        held.into_iter().for_each(|(on_replies, outcome)| on_replies(outcome));
         count
     }
 
     /// Sends the responses that were held back, and all later ones at once.
     fn stop_holding(&self) {
         let held = self.held.lock().take().expect("answers are held back");
-        held.into_iter().for_each(|(completion, outcome)| completion.complete(outcome));
+        held.into_iter().for_each(|(on_replies, outcome)| on_replies(outcome));
     }
 }
 
 impl Route for Remote {
-    fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
-        let (completion, ticket) = Completion::ticket();
+    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies) {
         self.requests.lock().push(commands.len());
         let commands: Vec<_> =
             commands.iter().map(|command| SessionCommand::decode(command).unwrap()).collect();
         let outcome = self.outcome(&commands);
-        match &mut *self.held.lock() {
-            Some(held) => held.push((completion, outcome)),
-            None => completion.complete(outcome),
+        if let Some(held) = &mut *self.held.lock() {
+            return held.push((on_replies, outcome));
         }
-        ticket
+        on_replies(outcome);
     }
 
     fn await_leader(&self) -> Option<Ticket<()>> {
@@ -112,8 +106,8 @@ impl Route for Remote {
         Some(ticket)
     }
 
-    fn is_retryable(&self, reason: RefusalReason) -> bool {
-        reason.is_retryable()
+    fn is_retryable(&self, error: &CallError) -> bool {
+        error.refusal_reason().is_none_or(RefusalReason::is_retryable)
     }
 }
 
@@ -305,7 +299,7 @@ fn a_command_in_doubt_gets_its_first_reply_if_its_caller_waits_again_after_a_ref
 
 #[test]
 fn a_timeout_says_that_nothing_was_done_only_if_the_command_is_not_sent_again() {
-    let nothing_done = refused(RefusalReason::Unreachable);
+    let nothing_done = CallError::unreachable();
     for (event, error) in [(Event::Unreachable, nothing_done), (Event::RequestLost, CallError::TimedOut)] {
         let (remote, session) = open(2);
         remote.events.lock().extend([event].into_iter().chain([Event::Unreachable; 10_000]));

@@ -82,7 +82,7 @@ impl Cluster {
         let replaced = self.restart_replica(group, || self.replace_state(&replica, from));
         let replaced =
             replaced.ok_or_else(|| failed("it does not run there, or does not start again: see the log"))?;
-        replaced.map_err(|error| failed(&format!("{from} gives no copy ({error})")))?;
+        replaced.map_err(|error| failed(&error.to_string()))?;
         info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
         // The servers report a difference until a comparison shows that it has ended.
         obstacle.set("the replicas are being compared");
@@ -125,10 +125,12 @@ impl Cluster {
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
-        let connection = self.pool.to_node(from, &self.context.metadata.address_of(from).unwrap_or_default());
-        let Export { last, membership, write } = state_copy::fetch(connection, group, at_least, true)?;
+        let copy = state_copy::fetch(&self.connection_to(from), group, at_least, true);
+        let Export { last, membership, write } =
+            copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
-        // A state on disk that has as many entries as the snapshot would be used in its place.
+        // A state on disk that has as many entries as the snapshot would be used in its place. If the server crashes before this,
+        // the rebuild has not succeeded, and the next comparison reports the difference again.
         self.context.states.place(group, stopped.id()).discard()
     }
 

@@ -9,20 +9,21 @@
 //! Memory" (JACM 1993). The argument needs neither clocks nor the pause. So a server that is cut off, or whose pause has ended
 //! early, can only cause another attempt.
 
+use std::io::Read;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use super::exports::{Exports, PAUSE_MAX};
+use crate::task::{block_on, join_all};
 use crate::{
     client::Download,
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
     group::{GroupId, server_of},
     protocol::{Reason, Request, Response},
-    runtime::Refusal,
-    task::{any, timeout},
+    task::timeout,
 };
 
 /// The server from which each group is copied.
@@ -46,9 +47,9 @@ impl Sources {
     }
 
     /// Returns a group that may be available soon, and why it is not now.
-    pub(super) fn awaited(&self) -> Option<(GroupId, Refusal)> {
+    pub(super) fn awaited(&self) -> Option<(GroupId, Reason)> {
         let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
-        awaited.next().map(|(group, reason)| (*group, (*reason).into()))
+        awaited.next().map(|(group, reason)| (*group, *reason))
     }
 
     fn on(&self, server: NodeId) -> Vec<GroupId> {
@@ -117,22 +118,19 @@ impl Cluster {
     }
 
     /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.
-    pub(super) async fn cut(&self, sources: &mut Sources, servers: &BTreeSet<NodeId>) -> Result<Cut, String> {
+    pub(super) fn cut(&self, sources: &mut Sources, servers: &BTreeSet<NodeId>) -> Result<Cut, String> {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
         if sources.len() == 2 && sources.on(self.context.server).len() == 2 && is_listed_exactly(sources) {
             // The main group alone needs no pause. This server has applied the metadata in its copy, so the list is current then.
-            let (cut, _) = self.copy_states(sources).await?;
+            let (cut, _) = self.copy_states(sources)?;
             return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
         }
-        let committed = self.pause_servers(servers, PAUSE_MAX).await;
-        let copied = async {
-            self.update_sources(sources, servers, &committed).await?;
-            self.copy_states(sources).await
-        };
-        let copied = copied.await;
-        self.pause_servers(servers, Duration::ZERO).await;
+        let committed = block_on(self.pause_servers(servers, PAUSE_MAX));
+        let copied = block_on(self.update_sources(sources, servers, &committed))
+            .and_then(|()| self.copy_states(sources));
+        block_on(self.pause_servers(servers, Duration::ZERO));
         let (cut, indexes) = copied?;
         match indexes.into_iter().find(|(group, index)| committed.get(group) != Some(index)) {
             None => Ok(cut),
@@ -156,14 +154,10 @@ impl Cluster {
             }
         };
         let mut committed = BTreeMap::new();
-        any(servers.iter().copied().map(pause), |indexes| {
-            for (group, index) in indexes {
-                let known = committed.entry(group).or_insert(index);
-                *known = index.max(*known);
-            }
-            false
-        })
-        .await;
+        for (group, index) in join_all(servers.iter().copied().map(pause)).await.into_iter().flatten() {
+            let known = committed.entry(group).or_insert(index);
+            *known = index.max(*known);
+        }
         committed
     }
 
@@ -197,37 +191,22 @@ impl Cluster {
     }
 
     /// Has all sources copy their states at the same time. Also returns the last index in each copy.
-    async fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
+    fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
         let own = self.context.server;
-        let copy = |server: NodeId| async move {
-            let groups = sources.on(server);
-            let (local, remote, indexes) = if server == own {
-                let exports = self.export(&groups).await?;
-                let indexes = exports.indexes();
-                (Some(exports), None, indexes)
-            } else {
-                let address = self.context.metadata.address_of(server).unwrap_or_default();
-                let begun = Download::of_groups(&self.pool, &address, groups.clone()).await;
-                let (download, indexes) = begun.map_err(|error| error.to_string())?;
-                (None, Some(download), indexes)
-            };
-            Ok::<_, String>((local, remote, groups.into_iter().zip(indexes)))
-        };
-        let servers: BTreeSet<_> = sources.found.values().copied().collect();
-        let (mut cut, mut indexes, mut failure) =
-            (Cut { local: Exports::default(), remote: Vec::new() }, BTreeMap::new(), None);
-        any(servers.into_iter().map(copy), |copied| {
-            match copied {
-                Ok((local, remote, of_server)) => {
-                    cut.local = local.unwrap_or_else(|| std::mem::take(&mut cut.local));
-                    cut.remote.extend(remote);
-                    indexes.extend(of_server);
-                }
-                Err(problem) => failure = Some(problem),
+        let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
+        let begin =
+            |server: &NodeId| self.connection_to(*server).download(&Request::Export(sources.on(*server)));
+        let mut remote =
+            others.iter().map(begin).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+        let local = block_on(self.export(&sources.on(own)))?;
+        let mut indexes: BTreeMap<_, _> = local.indexes().collect();
+        for (server, download) in others.into_iter().zip(&mut remote) {
+            for group in sources.on(server) {
+                let mut index = [0; 8];
+                download.read_exact(&mut index).map_err(|error| error.to_string())?;
+                indexes.insert(group, u64::from_le_bytes(index));
             }
-            failure.is_some()
-        })
-        .await;
-        failure.map_or(Ok((cut, indexes)), Err)
+        }
+        Ok((Cut { local, remote }, indexes))
     }
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::TIMEOUT;
+use crate::task::block_on;
 use crate::{
     backup::{BackupWriter, GroupSummary},
     cluster::{Cluster, RESPONSE_TIMEOUT},
@@ -20,8 +21,7 @@ use crate::{
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The copies of some states on this server. They stay as they are, while the groups go on.
-#[derive(Default)]
-pub(crate) struct Exports(Vec<(GroupSummary, SnapshotWriter)>);
+pub(super) struct Exports(Vec<(GroupSummary, SnapshotWriter)>);
 
 impl Cluster {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
-    pub(crate) async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
+    pub(super) async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
         let begin = |group: &GroupId| Some((*group, self.replica(*group)?.node.export()));
         let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
         let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
@@ -81,6 +81,16 @@ impl Cluster {
             return Err(format!("{} cannot be copied: {problem}", self.describe(group)));
         }
         Ok(Exports(exports))
+    }
+
+    /// Copies the states of these groups for another server. It gets their last indexes at once, and reads the states later.
+    pub(crate) fn write_exports(&self, groups: &[GroupId], output: &mut dyn Write) -> io::Result<()> {
+        let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
+        exports.indexes().try_for_each(|(_, index)| output.write_all(&index.to_le_bytes()))?;
+        output.flush()?;
+        let mut stream = BackupWriter::of_groups(output)?;
+        exports.add_to(&mut stream)?;
+        stream.finish().map(drop)
     }
 
     fn summary_of(&self, group: GroupId, export: &Export) -> GroupSummary {
@@ -101,19 +111,12 @@ impl Cluster {
 
 impl Exports {
     /// Returns the last index that each state contains.
-    pub(crate) fn indexes(&self) -> Vec<u64> {
-        self.0.iter().map(|(summary, _)| summary.index).collect()
+    pub(super) fn indexes(&self) -> impl Iterator<Item = (GroupId, u64)> {
+        self.0.iter().map(|(summary, _)| (summary.group, summary.index))
     }
 
     /// Adds the states to a backup. The memory of each is freed when it is written.
     pub(super) fn add_to(self, backup: &mut BackupWriter<impl Write>) -> io::Result<()> {
         self.0.into_iter().try_for_each(|(summary, write)| backup.add_group(&summary, write))
-    }
-
-    /// Writes the states for another server.
-    pub(crate) fn stream(self, output: &mut dyn Write) -> io::Result<()> {
-        let mut stream = BackupWriter::of_groups(output)?;
-        self.add_to(&mut stream)?;
-        stream.finish().map(drop)
     }
 }

@@ -17,12 +17,10 @@ use self::cut::{Cut, Sources};
 use super::Cluster;
 use crate::{
     backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, Missing},
-    client::Download,
     env::{self, Instant, thread},
     group::{GroupId, METADATA_NAME},
-    runtime::Refusal,
     task::block_on,
-    util::{backoff::Backoff, latch::LatchGuard},
+    util::backoff::Backoff,
 };
 
 /// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one instant.
@@ -30,9 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest and the longest time between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
-
-/// The interval at which other servers are told to keep their copies.
-const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Writes a backup into a file. The file gets its final name when all of it is durable.
@@ -73,7 +68,7 @@ impl Cluster {
                 }
                 _ => {
                     let pause = Instant::now();
-                    match block_on(self.cut(&mut sources, &servers)) {
+                    match self.cut(&mut sources, &servers) {
                         Ok(cut) => return Ok((sources, cut)),
                         Err(problem) => (problem, pause.elapsed()),
                     }
@@ -89,7 +84,7 @@ impl Cluster {
 
     fn write_cut(&self, sources: &Sources, cut: Cut, output: &mut dyn Write) -> Result<Missing, Failure> {
         let Cut { local, remote } = cut;
-        let _keep_alive = keep_alive(remote.iter().map(Download::keep_alive).collect(), KEEP_ALIVE)?;
+
         let cluster = ClusterSummary {
             cluster: self.context.initial_members.cluster(),
             clock_ms: env::unix_millis(),
@@ -103,7 +98,7 @@ impl Cluster {
         for (group, reason) in
             sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
         {
-            let reason = self.explain(*group, Refusal::from(*reason), &servers);
+            let reason = self.explain(*group, *reason, &servers);
             backup.add_group(&self.empty_summary(*group), |_| Err(io::Error::other(reason)))?;
         }
         local.add_to(&mut backup)?;
@@ -117,34 +112,6 @@ impl Cluster {
     }
 }
 
-/// Keeps downloads from being cancelled while others are fetched: sends their `messages` until the result is dropped.
-fn keep_alive(messages: Vec<impl Fn() + Send + 'static>, interval: Duration) -> io::Result<LatchGuard> {
-    let (guard, ended) = LatchGuard::new();
-    if !messages.is_empty() {
-        thread::Builder::new().name("quorate-backup".to_owned()).spawn(move || {
-            while !ended.wait(interval) {
-                messages.iter().for_each(|send| send());
-            }
-        })?;
-    }
-    Ok(guard)
-}
-
 fn not_taken(reason: impl Display) -> BackupError {
     BackupError::NotTaken(reason.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn downloads_are_kept_alive_until_the_guard_is_dropped() {
-        let (sender, sent) = std::sync::mpsc::channel();
-        let guard = keep_alive(vec![move || _ = sender.send(())], Duration::from_millis(1)).unwrap();
-        assert_eq!(sent.iter().take(3).count(), 3);
-        drop(guard);
-        // This ends only when the thread has.
-        sent.iter().for_each(drop);
-    }
 }

@@ -7,116 +7,80 @@
 //!
 //! Only servers of the same cluster answer, and each is believed only about its own address.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use super::periodic::Periodic;
+use super::{Reconciler, pause, tick};
 use crate::{
     client::ConnectionPool,
-    cluster::{Cluster, PROBE_TIMEOUT},
+    cluster::PROBE_TIMEOUT,
     consensus::NodeId,
     protocol::{Request, Response},
     replica::ServerContext,
     task::any,
+    util::backoff::Backoff,
 };
 
 /// The shortest and the longest pause between two rounds. The pause grows while the rounds find nothing new.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-/// Searches for the other servers while one of them is missing.
-pub(super) struct Discovery {
-    cluster: Arc<Cluster>,
-    /// The address of this server.
-    address: String,
-    /// The addresses that the program has given.
-    seeds: Vec<String>,
-    round: Periodic<Found>,
-    last: Found,
-}
-
-/// The result of one round.
-#[derive(Default)]
-pub(crate) struct Found {
-    /// The addresses at which other servers of the cluster have answered.
-    reached: Vec<String>,
-    /// The addresses that those servers use.
-    pub(crate) hints: BTreeSet<String>,
-}
-
-impl Discovery {
-    pub(super) fn new(cluster: &Arc<Cluster>, address: String, seeds: Vec<String>) -> Self {
-        let round = Periodic::new(PAUSE, cluster.context.seed);
-        Self { cluster: Arc::clone(cluster), address, seeds, round, last: Found::default() }
-    }
-
-    /// Returns the addresses at which other servers have answered in the last round.
-    pub(super) fn reached(&self) -> &[String] {
-        &self.last.reached
-    }
-
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
-        let Poll::Ready(found) = self.round.poll(context) else { return };
-        if !found.hints.is_subset(&self.last.hints) {
-            self.round.reset();
+impl Reconciler {
+    /// Searches for the other servers whenever one of them is missing. Returns if one says that this server was removed. `seeds`
+    /// are the addresses that the program has given.
+    pub(super) async fn find_servers(&self, seeds: &[String]) {
+        let (cluster, mut hints) = (&self.cluster, BTreeSet::new());
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, cluster.context.seed);
+        loop {
+            while self.has_found_all() {
+                pauses.reset();
+                tick().await;
+            }
+            let addresses = seeds.iter().chain(&hints).cloned().collect();
+            let Some(found) = discover(&cluster.pool, &cluster.context, &self.address, addresses).await
+            else {
+                return;
+            };
+            if !found.is_subset(&hints) {
+                pauses.reset();
+            }
+            hints = found;
+            pause(pauses.next()).await;
         }
-        self.last = found;
-    }
-
-    pub(super) fn reconcile(&mut self) {
-        if !self.round.is_due() {
-            return;
-        }
-        if self.is_complete() {
-            return self.round.reset();
-        }
-        let (cluster, own) = (Arc::clone(&self.cluster), self.address.clone());
-        let addresses = self.seeds.iter().chain(&self.last.hints).cloned().collect();
-        self.round.start(async move { discover(&cluster.pool, &cluster.context, &own, addresses).await });
     }
 
     /// Returns whether this server has a leader, and is connected to all others at the addresses in the table.
-    fn is_complete(&self) -> bool {
+    fn has_found_all(&self) -> bool {
         let context = &self.cluster.context;
         let Some(transport) = &context.transport else { return true };
         let listed = context.metadata.listed_addresses();
-        self.cluster.metadata_replica.node.status().core.leader.is_some()
+        self.has_leader()
             && listed == context.metadata.addresses()
             && listed.keys().all(|node| *node == context.server || transport.is_connected(*node))
     }
 }
 
-/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is at `own`.
+/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is at `own`. Returns the
+/// addresses that they use, or `None` if this server was removed.
 pub(crate) async fn discover(
     pool: &ConnectionPool,
     context: &ServerContext,
     own: &str,
     mut addresses: BTreeSet<String>,
-) -> Found {
+) -> Option<BTreeSet<String>> {
     addresses.extend(context.metadata.latest_addresses().into_values());
     addresses.extend(context.metadata.listed_addresses().into_values());
     addresses.retain(|address| !address.is_empty() && address != own);
-    let mut found = Found::default();
-    let request = &Request::Locate { server: context.server.0, address: own.to_owned() };
-    let ask = |address: String| async move {
-        let response = pool.to(&address).call(request, PROBE_TIMEOUT).await;
-        (address, response)
-    };
-    any(addresses.into_iter().map(ask), |(address, response)| {
-        if let Ok(Response::Located { server, addresses }) = response
-            && server != context.server.0
-        {
+    let (request, mut hints) =
+        (&Request::Locate { server: context.server.0, address: own.to_owned() }, BTreeSet::new());
+    let ask =
+        |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
+    let was_removed = any(addresses.into_iter().map(ask), |(response, address)| match response {
+        Ok(Response::Located { server, addresses }) if server != context.server.0 => {
             // The server may advertise another address than the one that was asked, which may be a load balancer's.
             context.metadata.locate(NodeId(server), addresses.get(&server).unwrap_or(&address));
-            found.reached.push(address);
-            found.hints.extend(addresses.into_values());
+            hints.extend(addresses.into_values());
+            false
         }
-        false
-    })
-    .await;
-    found.reached.sort_unstable();
-    found
+        response => matches!(response, Ok(Response::Removed)),
+    });
+    (!was_removed.await).then_some(hints)
 }

@@ -1,21 +1,46 @@
 //! Helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
 //! command, and a leader hands its leadership to a replica that has got further.
 
-use std::sync::Arc;
+use std::time::Duration;
 
+use super::{Reconciler, pause, tick};
+use crate::{client::report_in, task::join_all, util::backoff::Backoff};
 use crate::{
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::NodeId,
     data_dir::Method,
     metadata::{GroupChange, MetadataCommand},
-    protocol::{GroupRequest, ReplicaReport, Response},
+    protocol::{GroupRequest, ReplicaReport},
     replica::Replica,
     runtime::Failure,
-    task::{any, timeout},
+    task::timeout,
 };
 
+/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+impl Reconciler {
+    pub(super) async fn restart_released(&self) {
+        loop {
+            restart_released(&self.cluster);
+            tick().await;
+        }
+    }
+
+    pub(super) async fn help_halted(&self) {
+        loop {
+            let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.cluster.context.seed);
+            while !self.cluster.context.failures.halted().is_empty() {
+                help_halted(&self.cluster).await;
+                pause(pauses.next()).await;
+            }
+            tick().await;
+        }
+    }
+}
+
 /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
-pub(super) fn restart_released(cluster: &Cluster) {
+fn restart_released(cluster: &Cluster) {
     let failures = &cluster.context.failures;
     for (group, failure) in failures.halted() {
         cluster.context.learn_skips(group);
@@ -31,7 +56,7 @@ pub(super) fn restart_released(cluster: &Cluster) {
 }
 
 /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
-pub(super) async fn help_halted(cluster: Arc<Cluster>) {
+async fn help_halted(cluster: &Cluster) {
     for (group, failure) in cluster.context.failures.halted() {
         let promised = cluster.context.failures.skips.of(group).promises.remove(&failure.index);
         if let Some(round) = promised.filter(|_| failure.cause == Failure::PROMISE) {
@@ -42,7 +67,7 @@ pub(super) async fn help_halted(cluster: Arc<Cluster>) {
             continue;
         };
         let (mut further, voters) =
-            (reports(&cluster, &replica).await, replica.node.status().core.membership.voters);
+            (reports(cluster, &replica).await, replica.node.status().core.membership.voters);
         further.retain(|(node, report)| report.applied >= failure.index && voters.contains(*node));
         if let Some((node, _)) = further.iter().max_by_key(|(_, report)| report.applied) {
             timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(*node)).await;
@@ -52,17 +77,15 @@ pub(super) async fn help_halted(cluster: Arc<Cluster>) {
 
 /// Returns the reports of the other replicas of the group that answer.
 async fn reports(cluster: &Cluster, replica: &Replica) -> Vec<(NodeId, ReplicaReport)> {
-    let (request, mut reports) = (&GroupRequest::Report.to(replica.group), Vec::new());
+    let request = &GroupRequest::Report.to(replica.group);
     let members: Vec<_> = replica.node.status().core.membership.members().collect();
-    let ask = |node| async move { (node, cluster.call(node, request, PROBE_TIMEOUT).await) };
-    any(members.into_iter().filter(|node| *node != replica.id()).map(ask), |(node, response)| {
-        if let Some(Response::Report(json)) = response {
-            let report = serde_json::from_slice(&json).ok();
-            let running = report.filter(|report: &ReplicaReport| report.role != "stopped");
-            reports.extend(running.map(|report| (node, report)));
-        }
-        false
-    })
-    .await;
-    reports
+    let ask = |node| async move {
+        let report: ReplicaReport = report_in(cluster.call(node, request, PROBE_TIMEOUT).await?).ok()?;
+        (report.role != "stopped").then_some((node, report))
+    };
+    join_all(members.into_iter().filter(|node| *node != replica.id()).map(ask))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }

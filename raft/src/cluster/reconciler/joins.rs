@@ -8,14 +8,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    task::{Context, Poll},
     time::Duration,
 };
 
-use slog::{Logger, warn};
+use slog::warn;
 
-use super::periodic::Periodic;
+use super::{Reconciler, pause, tick};
 use crate::{
     client::{Impairment, Reports},
     cluster::{Cluster, PROBE_TIMEOUT},
@@ -78,53 +76,31 @@ impl Cluster {
     }
 }
 
-/// Watches the servers that are joining.
-pub(super) struct Joins {
-    cluster: Arc<Cluster>,
-    timeout: Duration,
-    /// When each of them last responded to this leader, or was first seen.
-    last_seen: BTreeMap<NodeId, Instant>,
-    /// Returns those that are running.
-    probe: Periodic<BTreeSet<NodeId>>,
-    logger: Logger,
-}
-
-impl Joins {
-    pub(super) fn new(cluster: &Arc<Cluster>, timeout: Duration, logger: Logger) -> Self {
-        let probe = Periodic::new((PAUSE, PAUSE), cluster.context.seed);
-        Self { cluster: Arc::clone(cluster), timeout, last_seen: BTreeMap::new(), probe, logger }
-    }
-
-    pub(super) fn reconcile(&mut self) {
-        let joining: Vec<_> =
-            self.cluster.context.metadata.read().members.in_state(MemberState::Joining).collect();
-        let leads = !joining.is_empty() && self.cluster.metadata_replica.leads();
-        self.last_seen.retain(|node, _| leads && joining.contains(node));
-        if leads && self.probe.is_due() {
-            for node in &joining {
-                self.last_seen.entry(*node).or_insert_with(Instant::now);
-            }
-            let cluster = Arc::clone(&self.cluster);
-            self.probe.start(async move { cluster.check_joins(joining).await });
-        }
-    }
-
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
-        let Poll::Ready(running) = self.probe.poll(context) else { return };
-        for (node, last_seen) in &mut self.last_seen {
-            if running.contains(node) {
-                *last_seen = Instant::now();
-            } else if last_seen.elapsed() >= self.timeout {
+impl Reconciler {
+    /// Completes the joins of learners, and cancels those of servers that have not answered for `timeout`.
+    pub(super) async fn watch_joins(&self, timeout: Duration) {
+        // When each server last responded to this leader, or was first seen.
+        let (cluster, mut last_seen) = (&self.cluster, BTreeMap::new());
+        loop {
+            let mut joining: Vec<_> =
+                cluster.context.metadata.read().members.in_state(MemberState::Joining).collect();
+            joining.retain(|_| cluster.metadata_replica.leads());
+            last_seen.retain(|node, _| joining.contains(node));
+            let (begin, running) = (Instant::now(), cluster.check_joins(joining.clone()).await);
+            last_seen.extend(running.into_iter().map(|node| (node, Instant::now())));
+            for node in
+                joining.iter().filter(|node| last_seen.entry(**node).or_insert(begin).elapsed() >= timeout)
+            {
                 warn!(
-                    self.logger,
-                    "cancelling the join of {node}, which has not answered for {:.0?}: start it again with an empty \
-                    directory",
-                    self.timeout
+                    self.conditions.logger(),
+                    "cancelling the join of {node}, which has not answered for {timeout:.0?}: start it again with an empty \
+                     directory"
                 );
-                // If this command is lost, it is repeated after the next probe.
+                // If this command is lost, it is repeated after the next check.
                 let cancel = MetadataCommand::Members(MemberChange::CancelJoin(node.0));
-                drop(self.cluster.metadata_replica.submit(cancel.encode()));
+                drop(cluster.metadata_replica.submit(cancel.encode()));
             }
+            if joining.is_empty() { tick().await } else { pause(PAUSE).await }
         }
     }
 }

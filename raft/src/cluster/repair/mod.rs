@@ -71,12 +71,12 @@ impl RepairThread {
         let (cluster, damaged, snapshotting) = (Arc::clone(cluster), BTreeMap::new(), BTreeSet::new());
         let mut repairs =
             Repairs { cluster, repairer, seeds, damaged, snapshotting, next_round: Instant::now() };
-        thread::Builder::new().name("quorate-repair".to_owned()).spawn(move || {
+        thread::spawn("quorate-repair", move || {
             let mut pause = Duration::ZERO;
             while !stopped.wait(pause)
                 && let Some(log) = repairs.cluster.context.resources().map(|resources| resources.log)
             {
-                repairs.repairer.metrics.scrubbed_bytes.add(scrubber.step(&log));
+                repairs.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
                 pause = if repairs.run(&log) { Duration::ZERO } else { INTERVAL };
             }
             drop((repairs, alive));
@@ -129,7 +129,7 @@ impl Repairs {
     fn finish(&mut self, group: GroupId) {
         self.damaged.remove(&group);
         if self.snapshotting.remove(&group) {
-            self.repairer.metrics.snapshots_repaired.add(1);
+            self.repairer.metrics.snapshots_repaired.inc_by(1);
             self.repairer.record(group, "a new snapshot has replaced them");
         }
         // The reconciler starts the replica.

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use crate::task::join_all;
 use crate::{
     client::{Connection, ConnectionPool},
     cluster::{PROBE_TIMEOUT, state_copy},
@@ -17,7 +18,7 @@ use crate::{
     repair::{Peers, Summaries},
     replica::ServerContext,
     runtime::Export,
-    task::{any, block_on},
+    task::block_on,
     wire,
 };
 
@@ -74,7 +75,7 @@ impl Peers for RemotePeers<'_> {
             (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
         };
         let mut all = BTreeMap::<_, Summaries>::new();
-        block_on(any(self.addresses.iter().cloned().map(ask), |(response, address)| {
+        for (response, address) in block_on(join_all(self.addresses.iter().cloned().map(ask))) {
             if let Ok(Response::Summaries { server, replicas, lost }) = response
                 && server != self.context.server.0
             {
@@ -84,8 +85,7 @@ impl Peers for RemotePeers<'_> {
                     all.entry(*group).or_default().extend(replica.map(|replica| (NodeId(server), replica)));
                 }
             }
-            false
-        }));
+        }
         all
     }
 
@@ -103,7 +103,7 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export> {
-        state_copy::fetch(self.connection(server)?, group, least, false)
+        state_copy::fetch(&*self.connection(server)?, group, least, false)
     }
 }
 

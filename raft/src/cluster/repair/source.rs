@@ -1,6 +1,9 @@
 //! Gives another server what it needs for a repair. These functions read the disk, so they may block.
 
-use std::{io::Write, sync::Arc};
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
 
 use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
@@ -71,11 +74,14 @@ impl RepairSource {
         least: u64,
         is_chosen: bool,
         output: &mut dyn Write,
-    ) -> Result<(), String> {
+    ) -> io::Result<()> {
         if is_chosen {
-            let (cluster, replica) =
-                self.cluster.as_ref().zip(self.replica(group)).ok_or("it runs no replica")?;
-            cluster.store_state(&replica, LogIndex(least))?;
+            let (cluster, replica) = self
+                .cluster
+                .as_ref()
+                .zip(self.replica(group))
+                .ok_or_else(|| io::Error::other("it runs no replica"))?;
+            cluster.store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
         let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
         // The download must not keep the log open.
@@ -87,9 +93,11 @@ impl RepairSource {
             let export = replica.and_then(|replica| {
                 block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))
             });
-            export.and_then(Outcome::applied).ok_or("it has no such state any more")?
+            export
+                .and_then(Outcome::applied)
+                .ok_or_else(|| io::Error::other("it has no such state any more"))?
         };
-        state_copy::write(export, output).map_err(|error| error.to_string())
+        state_copy::write(export, output)
     }
 
     /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.

@@ -28,7 +28,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    error::JoinError,
+    error::{ServerError, list},
     metadata::{InitialMember, InitialMembers},
     protocol::BootstrapState,
 };
@@ -38,6 +38,8 @@ use crate::{
 pub(super) enum Step {
     /// Ask the others for their states.
     Ask,
+    /// Join the cluster that the server at this address has created without this one.
+    Join(String),
     /// Store these servers on disk, and then call [`Bootstrap::bind`].
     Bind(InitialMembers),
     /// Start as a member of this cluster.
@@ -71,6 +73,8 @@ pub(super) struct Bootstrap {
     /// The other servers that have given up or are joining, according to their latest answer.
     given_up_too: BTreeSet<String>,
     is_created: bool,
+    /// A server that belongs to a cluster without this one.
+    foreign: Option<String>,
 }
 
 impl Bootstrap {
@@ -80,11 +84,15 @@ impl Bootstrap {
         own: InitialMember,
         addresses: BTreeSet<String>,
         bound: Option<InitialMembers>,
-    ) -> Result<Self, JoinError> {
+    ) -> Result<Self, ServerError> {
         let is_same = |members: &InitialMembers| members.addresses().eq(&addresses);
         if let Some(members) = bound.as_ref().filter(|members| !is_same(members)) {
-            let before = members.addresses().cloned().collect();
-            return Err(JoinError::OtherListBefore { before });
+            return Err(ServerError::Refused(format!(
+                "this server has already begun to create a cluster of {}: start it with that list. If it has another address \
+                 now, and the cluster exists, empty its directory and start it with `join`; if the cluster does not exist \
+                 yet, empty the directories of all of them",
+                list(members.addresses())
+            )));
         }
         let willing = BTreeMap::from([(own.address.clone(), own.clone())]);
         let (bound_too, against, given_up_too) = Default::default();
@@ -99,6 +107,7 @@ impl Bootstrap {
             given_up_on: None,
             given_up_too,
             is_created: false,
+            foreign: None,
         })
     }
 
@@ -138,8 +147,8 @@ impl Bootstrap {
     /// Processes the answer of the server at `address`, which is one of the initial members.
     ///
     /// # Errors
-    /// [`JoinError`] if these servers cannot create a cluster together.
-    pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), JoinError> {
+    /// [`ServerError`] if these servers cannot create a cluster together.
+    pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), ServerError> {
         if let BootstrapState::Willing { has_given_up: true, .. }
         | BootstrapState::Bound { has_given_up: true, .. }
         | BootstrapState::Joining = state
@@ -150,18 +159,18 @@ impl Bootstrap {
         }
         match state {
             BootstrapState::Willing { member, addresses, .. } => {
-                self.receive_willing(address, member, addresses)
+                self.receive_willing(address, member, &addresses)
             }
             BootstrapState::Bound { members, .. } => {
-                if self.receive_bound(address, members).is_err() {
+                if !self.receive_bound(address, members) {
                     self.oppose(address, Conflict::Emptied);
                 }
                 Ok(())
             }
             BootstrapState::Created(members) => {
-                self.receive_bound(address, members)
-                    .map_err(|_| JoinError::ClusterExists { address: address.to_owned() })?;
-                self.is_created = true;
+                let is_ours = self.receive_bound(address, members);
+                self.is_created |= is_ours;
+                self.foreign = (!is_ours).then(|| address.to_owned()).or(self.foreign.take());
                 Ok(())
             }
             BootstrapState::Joining => {
@@ -175,13 +184,19 @@ impl Bootstrap {
         &mut self,
         address: &str,
         member: InitialMember,
-        addresses: BTreeSet<String>,
-    ) -> Result<(), JoinError> {
-        if addresses != self.addresses {
-            return Err(JoinError::ListsDiffer { address: address.to_owned(), theirs: addresses });
+        addresses: &BTreeSet<String>,
+    ) -> Result<(), ServerError> {
+        if *addresses != self.addresses {
+            return Err(ServerError::Refused(format!(
+                "{address} has another list of the cluster's servers ({}): start all of them with the same list",
+                list(addresses)
+            )));
         }
         if member.address != address {
-            return Err(JoinError::OtherAddress { address: address.to_owned(), own: member.address });
+            return Err(ServerError::Refused(format!(
+                "the server at {address} uses the address {} itself: use the same address in the list",
+                member.address
+            )));
         }
         let bound_store = self.bound.as_ref().and_then(|members| members.at(address));
         if bound_store.is_some_and(|bound| bound.store != member.store) {
@@ -202,35 +217,47 @@ impl Bootstrap {
         }
     }
 
-    /// Processes the answer of a server that is bound to `members`. Fails if this server is not one of them, or is
-    /// bound to others.
-    fn receive_bound(&mut self, address: &str, members: InitialMembers) -> Result<(), NotOurs> {
+    /// Processes the answer of a server that is bound to `members`. Returns `false` if this server is not one of them, or
+    /// is bound to others.
+    fn receive_bound(&mut self, address: &str, members: InitialMembers) -> bool {
         let is_free = self.bound.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
         if members.node_of(self.own.store).is_none() || !is_free {
-            return Err(NotOurs);
+            return false;
         }
         self.against.remove(address);
         self.bound_too.insert(address.to_owned());
         self.offered = Some(members);
-        Ok(())
+        true
     }
 
-    fn others(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn others(&self) -> impl Iterator<Item = &String> {
         self.addresses.iter().filter(|address| **address != self.own.address)
     }
 
     /// Returns the reason why the cluster cannot be created, if all servers have given up.
-    pub(super) fn failure(&self) -> Option<JoinError> {
-        let is_certain = !self.is_created && self.others().all(|other| self.given_up_too.contains(other));
+    pub(super) fn failure(&self) -> Option<ServerError> {
+        let is_certain = !self.is_created
+            && self.foreign.is_none()
+            && self.others().all(|other| self.given_up_too.contains(other));
         let (address, conflict) = self.given_up_on.clone().filter(|_| is_certain)?;
-        Some(match conflict {
-            Conflict::Emptied => JoinError::EmptiedDuringBootstrap { address },
-            Conflict::Joins => JoinError::JoinsInstead { address },
-        })
+        Some(ServerError::Refused(match conflict {
+            Conflict::Emptied => format!(
+                "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: stop \
+                 all initial members, empty their directories, and start them again"
+            ),
+            Conflict::Joins => {
+                format!(
+                    "{address} is waiting to join an existing cluster: start all initial members with the same list"
+                )
+            }
+        }))
     }
 
     /// Returns the next step.
     pub(super) fn step(&self) -> Step {
+        if let Some(address) = &self.foreign {
+            return Step::Join(address.clone());
+        }
         let are_all_bound = self.others().all(|other| self.bound_too.contains(other));
         match (&self.bound, &self.offered) {
             (Some(members), _) if self.is_created || (are_all_bound && !self.has_given_up()) => {
@@ -250,9 +277,6 @@ impl Bootstrap {
         self.bound = Some(members);
     }
 }
-
-/// Another server is creating or has created a cluster without this one.
-struct NotOurs;
 
 #[cfg(test)]
 mod tests;

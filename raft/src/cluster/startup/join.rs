@@ -10,7 +10,7 @@ use crate::{
     client::RpcError,
     data_dir::{DataDir, Stage},
     env::{self, sync::Mutex, thread},
-    error::{JoinError, ProgramTooOld, ServerError, list},
+    error::{ServerError, list},
     group::GroupId,
     metadata::{Admission, InitialMember, NewMember},
     protocol::{BootstrapState, Request, Response, VersionSupport},
@@ -83,23 +83,14 @@ impl Join<'_> {
     /// none, joins the cluster of `members`.
     pub(crate) fn run(
         &mut self,
-        initial: BTreeSet<String>,
+        initial: &BTreeSet<String>,
         members: &[String],
     ) -> Result<Admission, ServerError> {
-        if initial.is_empty() {
-            return self.join(members);
-        }
-        match self.bootstrap(initial.clone()) {
-            Err(ServerError::Join(JoinError::ClusterExists { .. })) if self.own.takes_over => {
-                let others: Vec<_> = initial.into_iter().filter(|other| *other != self.own.address).collect();
-                self.join(&others)
-            }
-            created => created,
-        }
+        if initial.is_empty() { self.join(members) } else { self.bootstrap(initial) }
     }
 
     /// Creates a cluster with the servers at `addresses`, which include this one.
-    fn bootstrap(&mut self, addresses: BTreeSet<String>) -> Result<Admission, ServerError> {
+    fn bootstrap(&mut self, addresses: &BTreeSet<String>) -> Result<Admission, ServerError> {
         let identity = self.directory.identity().clone();
         let bound = match identity.stage {
             Stage::Bound(members) => Some(members),
@@ -110,12 +101,21 @@ impl Join<'_> {
             store: identity.store,
             created_ms: identity.created_ms,
         };
-        let mut bootstrap = Bootstrap::new(own, addresses, bound)?;
+        let mut bootstrap = Bootstrap::new(own, addresses.clone(), bound)?;
         let mut wait = self.startup.begin_wait();
         loop {
             self.service.inbox.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
                 Step::Begin(members) => return Ok(Admission::of_initial_member(members, identity.store)),
+                Step::Join(_) if self.own.takes_over => {
+                    return self.join(&bootstrap.others().cloned().collect::<Vec<_>>());
+                }
+                Step::Join(address) => {
+                    return Err(ServerError::Refused(format!(
+                        "{address} belongs to a cluster already, and the directory of this server is new: start it with `join`. If \
+                         it was a member, and its data are lost, add `take_over`, so that it replaces its old self under a new id"
+                    )));
+                }
                 Step::Bind(members) if wait.since.elapsed() >= self.listens_for => {
                     self.directory.set_stage(Stage::Bound(members.clone()))?;
                     bootstrap.bind(members);
@@ -127,10 +127,10 @@ impl Join<'_> {
                     let had_given_up = bootstrap.has_given_up();
                     self.exchange_states(&mut bootstrap)?;
                     if let Some(error) = bootstrap.failure().filter(|_| had_given_up) {
-                        return Err(error.into());
+                        return Err(error);
                     }
                     if bootstrap.step() == Step::Ask {
-                        let absent = list(&bootstrap.pending().cloned().collect());
+                        let absent = list(bootstrap.pending());
                         self.pause(
                             &mut wait,
                             &format!(
@@ -158,7 +158,9 @@ impl Join<'_> {
         received.append(&mut self.service.inbox.lock().received);
         for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
             if let Err(apart) = check_clocks(clock_ms) {
-                return Err(JoinError::ClocksApart { address, apart }.into());
+                return Err(ServerError::Refused(format!(
+                    "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then start again"
+                )));
             }
             bootstrap.receive(&address, state)?;
         }
@@ -168,11 +170,15 @@ impl Join<'_> {
     /// Fails if another cluster has tried to connect to this server as one of its members. In that case the server has
     /// lost its data, and must not create a second cluster beside the old one. The list of initial members does not
     /// prevent that, because it may contain none of the remaining members.
-    fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), JoinError> {
-        match (self.claimed_by)() {
+    fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), ServerError> {
+        match (self.claimed_by)().filter(|_| !matches!(bootstrap.step(), Step::Join(_))) {
             // If it is the cluster that is being created, its other servers have already started.
             Some(cluster) if bootstrap.bound_cluster() != Some(cluster) => {
-                Err(JoinError::Claimed { cluster })
+                Err(ServerError::Refused(format!(
+                    "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this server is \
+                 new: it seems that its data are lost. Start it with `join` and `take_over`. If you want to give up that \
+                 cluster instead, stop all its servers first"
+                )))
             }
             _ => Ok(()),
         }
@@ -206,14 +212,14 @@ impl Join<'_> {
             return Ok(None);
         };
         let needed = versions.first().map_or(1, |version| version.needed);
-        ProgramTooOld::check(VersionSupport { known: self.known, needed })?;
+        VersionSupport { known: self.known, needed }.check()?;
         match self
             .call(address, &Request::Join { new_member: self.own.clone(), clock_ms: env::unix_millis() })?
         {
             Some(Response::Admitted(admission)) => Ok(Some(admission)),
-            Some(Response::Failed(reason)) => {
-                Err(JoinError::Refused { address: address.to_owned(), reason }.into())
-            }
+            Some(Response::Failed(reason)) => Err(ServerError::Refused(format!(
+                "{address} does not let this server join the cluster: {reason}"
+            ))),
             Some(Response::Removed) => Err(ServerError::Removed),
             _ => Ok(None),
         }
@@ -227,12 +233,12 @@ impl Join<'_> {
     /// Returns the response of the server at `address`, if there is one.
     ///
     /// # Errors
-    /// [`JoinError`] if communication is not possible until an operator changes the configuration.
-    fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, JoinError> {
+    /// [`ServerError`] if communication is not possible until an operator changes the configuration.
+    fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, ServerError> {
         match self.startup.call(address, request) {
             Ok(response) => Ok(Some(response)),
             Err(RpcError::Unreachable(error)) if error.will_last() => {
-                Err(JoinError::Incompatible { address: address.to_owned(), reason: error.to_string() })
+                Err(ServerError::Refused(format!("cannot communicate with {address}: {error}")))
             }
             Err(error) => {
                 // The server may not have been started yet. In that case even its name may not resolve.

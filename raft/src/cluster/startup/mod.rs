@@ -74,7 +74,9 @@ impl Wait<'_> {
     fn pause(&mut self, what: &str) -> Result<(), ServerError> {
         let waited = self.since.elapsed();
         if self.startup.timeout.is_some_and(|timeout| waited >= timeout) {
-            return Err(ServerError::TimedOut(format!("it has waited for {what}")));
+            return Err(ServerError::TimedOut(format!(
+                "the server did not start in time: it has waited for {what}"
+            )));
         }
         raise!(self.conditions, Kind::WaitingForServers, "still waiting for {what}");
         thread::sleep(self.pauses.next());

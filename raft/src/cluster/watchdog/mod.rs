@@ -105,7 +105,7 @@ impl WatchdogThreads {
         mut step: impl FnMut() + Send + 'static,
     ) -> io::Result<()> {
         let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
-        thread::Builder::new().name(name.to_owned()).spawn(move || {
+        thread::spawn(name, move || {
             while !stopped.wait(interval) {
                 step();
             }

@@ -54,7 +54,7 @@ fn a_server_that_has_moved_keeps_its_id_and_removes_no_other_one() {
     for takes_over in [false, true] {
         assert_eq!(register(&mut table, "s3:1", 2, takes_over), MemberReply::Registered { node: 2 });
     }
-    assert_eq!(table.addresses()[&3], "", "it has moved too");
+    assert_eq!(table.get(NodeId(3)).unwrap().address, "", "it has moved too");
     assert_eq!(table.voters(), [1, 2, 3].into());
 }
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A group in the placement table.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Placement {
     pub(crate) name: String,
     /// The epoch of the group's fencing tokens.
@@ -51,23 +51,7 @@ impl Placement {
     /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement table chooses the
     /// servers later.
     pub(super) fn new(name: String, on: &[u64], epoch: u64) -> Self {
-        let mut placement = Self {
-            name,
-            epoch,
-            version: 1,
-            replica_count: None,
-            initial_members: Vec::new(),
-            initial_learners: Vec::new(),
-            members: Vec::new(),
-            learners: Vec::new(),
-            demoted: Vec::new(),
-            leaving: Vec::new(),
-            departed: BTreeMap::new(),
-            generation: 0,
-            is_settled: true,
-            skipped: BTreeSet::new(),
-            skip_round: 0,
-        };
+        let mut placement = Self { name, epoch, version: 1, is_settled: true, ..Self::default() };
         on.iter().for_each(|server| placement.add_voter(*server));
         placement.replica_count =
             u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);

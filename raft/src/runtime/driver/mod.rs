@@ -18,6 +18,7 @@ pub(crate) mod writes;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use self::snapshots::{compaction::Compaction, streaming::StreamedSnapshots};
 use self::{
     contacts::Contacts,
     context::Context,
@@ -93,9 +94,8 @@ impl Driver {
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let contains = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
         let superseded = (contains.index > snapshot_index).then_some(snapshot_index);
-        let (seed, streaming) =
-            (config.seed, StreamingStorage { superseded, ..StreamingStorage::new(storage.reader()) });
-        let copies = streaming.copies.clone();
+        let (seed, copies) = (config.seed, StreamedSnapshots::default());
+        let streaming = StreamingStorage { storage: storage.reader(), copies: copies.clone(), superseded };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
         let index = raw.status().applied;
         let applied = EntryId { term: log.term(index)?, index };
@@ -103,6 +103,13 @@ impl Driver {
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
         let applier = Applier::new(state_machine, contains);
         applier.activity.on_applied(index);
+        let compaction = Compaction::new(
+            context.options.compact_after_bytes,
+            seed,
+            snapshot_index,
+            index,
+            storage.snapshot_saver(),
+        );
         let driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
@@ -111,13 +118,7 @@ impl Driver {
             reads: Reads::default(),
             membership: MembershipChanges::new(raw.hard_state().commit),
             transfers: Transfers::default(),
-            snapshots: Snapshots::new(
-                &context,
-                seed,
-                (snapshot_index, index),
-                storage.snapshot_saver(),
-                copies,
-            ),
+            snapshots: Snapshots { compaction, copies, task: None },
             contacts: Contacts::default(),
             guards,
             log_clock,
@@ -131,7 +132,7 @@ impl Driver {
     pub(super) fn check_timeouts(&mut self) {
         let (raw, context) = (&mut self.raw, &mut self.context);
         self.proposals.on_tick(context);
-        self.reads.on_tick(raw.leader(), context.now());
+        self.reads.on_tick(raw, context.now());
         self.membership.on_tick(context.now());
         self.snapshots.on_tick();
         context.check_conditions(raw, &self.contacts);

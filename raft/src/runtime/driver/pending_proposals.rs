@@ -17,6 +17,7 @@ use crate::{
 ///
 /// Clients are matched to entries by their ids, not by their order. Another leader may replace some of the entries.
 /// With a simple queue, each client would then get the response to another client's command.
+#[derive(Default)]
 pub(crate) struct PendingProposals {
     /// Ordered by the index of the first entry for which each client waits.
     in_log: VecDeque<PendingProposal>,
@@ -102,13 +103,7 @@ impl PendingProposal {
 
 impl PendingProposals {
     pub(crate) fn new(committed: EntryId) -> Self {
-        Self {
-            in_log: VecDeque::new(),
-            entries_awaited: 0,
-            forwarded: BTreeMap::new(),
-            committed,
-            committed_at: 0,
-        }
+        Self { committed, ..Self::default() }
     }
 
     /// Returns the number of entries and forwarded proposals for which clients wait.

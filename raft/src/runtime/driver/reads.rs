@@ -151,10 +151,12 @@ impl Reads {
         }
     }
 
-    /// Refuses the reads whose deadline has passed.
-    pub(super) fn on_tick(&mut self, leader: Option<NodeId>, now: u64) {
-        self.stages.retain(|_, reads| {
-            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
+    /// Refuses the reads whose deadline has passed. A read whose entries are committed only waits for the state machine, like those
+    /// that the applier has. It is not refused, because the next attempt would have to wait for even more entries.
+    pub(super) fn on_tick(&mut self, raw: &RawNode, now: u64) {
+        let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
+        self.stages.retain(|stage, reads| {
+            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now && *stage > committed) {
                 self.waiting -= read.waiter.count();
                 read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
             }

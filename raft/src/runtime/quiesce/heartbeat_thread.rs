@@ -53,7 +53,7 @@ impl HeartbeatThread {
             transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }
         let run = move || run(&own, transport.as_ref(), interval, &end);
-        thread::Builder::new().name("quorate-heartbeat".to_owned()).spawn(run)?;
+        thread::spawn("quorate-heartbeat", run)?;
         Ok(heartbeat_thread)
     }
 

@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use crate::{
-    consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome},
-    transport::Role,
-};
+use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome};
 
 /// The outcome of a command or a query. Each request gets exactly one, even if the node fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -106,24 +103,6 @@ pub enum RefusalReason {
     /// The node has stopped. [`Handle::stop_reason`](crate::runtime::Handle::stop_reason) returns the reason.
     #[error("this node has stopped: ask another")]
     Stopped,
-    /// This process runs no node itself, and could not connect to a server. Nothing was sent.
-    #[error("cannot reach any server: check that one is running, and that its address is right")]
-    Unreachable,
-    /// All servers that the client knows belong to another cluster, which was not restored from the client's. Nothing
-    /// was sent to them.
-    #[error(
-        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
-         addresses, or create a new client if the cluster was replaced on purpose"
-    )]
-    OtherCluster {
-        /// The id of the client's cluster.
-        expected: u64,
-        /// The id of the servers' cluster.
-        found: u64,
-    },
-    /// The [group](crate::Group) was removed, together with its state.
-    #[error("the group was removed, with its state: start it again to have a new one")]
-    GroupRemoved,
     /// The command belongs to a newer version of the state, which the cluster does not use yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
     #[error(
@@ -137,55 +116,48 @@ pub enum RefusalReason {
         /// The index of the log entry at which it has failed.
         index: u64,
     },
-    /// The secret or the certificate of this program has too weak a [role](crate::guide::security#roles) for the request.
-    #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
-    Forbidden {
-        /// The weakest role that may send the request.
-        needs: Role,
-    },
 }
 
 /// The reason why it is not known whether a command took effect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownReason {
     /// The command was in the log when its leader stepped down or stopped making progress, and its outcome was not
     /// decided in time ([`Options::request_timeout`](crate::runtime::Options::request_timeout)).
+    #[error("the outcome was not decided in time: the command may be applied or not")]
     Undecided,
     /// This node has received a snapshot from the leader instead of the entry at the command's index. So it does not
     /// know which entry was committed there.
+    #[error("a snapshot has replaced its part of the log: the command was applied or not")]
     PassedBySnapshot,
     /// This node lost its leadership before the operation on the membership had finished. The new leader does not
     /// continue the operation, but a change that is already in the log may still be committed. Look at the membership,
     /// and ask again if necessary.
+    #[error("this node lost its leadership meanwhile: check the membership, and ask the new leader")]
     LeadershipLost,
     /// Only some of the commands that were [proposed together](crate::runtime::Handle::propose_all) were applied. The
     /// others never will be. If they were proposed on the leader, the applied ones are the first ones.
+    #[error("only {applied} of the commands were applied, and the others never will be")]
     PartlyApplied {
         /// The number of commands that were applied.
         applied: usize,
     },
     /// This node forwarded the command to the leader, and got no answer.
+    #[error("the leader did not answer in time: the command may be applied or not")]
     ForwardUnanswered,
     /// The node stopped while the command was in its log.
+    #[error("the node stopped while the command was in its log: it may be applied or not")]
     Stopped,
     /// The command is committed, but the state has [failed](crate::guide::failures) at this command or at an earlier one. The
     /// command takes effect when the group continues, unless it is skipped.
+    #[error("{}", RefusalReason::StateMachineFailed { index: *index })]
     StateMachineFailed {
         /// The index of the log entry at which the state has failed.
         index: u64,
     },
-    /// This process runs no node itself, and lost its connection to a server before the server had answered.
-    Disconnected,
-    /// The client sent the command to its cluster and got no answer. Now all servers that it knows belong to another
-    /// cluster, to which the command was not sent.
-    OtherCluster {
-        /// The id of the client's cluster.
-        expected: u64,
-        /// The id of the servers' cluster.
-        found: u64,
-    },
 }
+
+quorate_consensus::debug_as_display!(UnknownReason);
 
 impl<T> Outcome<T> {
     /// Returns the response or the answer, if there is one.
@@ -267,7 +239,7 @@ impl RefusalReason {
             | Self::Overwritten
             | Self::RefusedByLeader
             | Self::VersionPending
-            | Self::Unreachable
+
             | Self::ReadTimeout => true,
             // For these, the user has to do something first: ask another node, make room on a disk, or change the
             // command.
@@ -277,10 +249,9 @@ impl RefusalReason {
             | Self::TooLarge { .. }
             | Self::UnknownCommand
             | Self::Stopped
-            | Self::GroupRemoved
+
             | Self::StateMachineFailed { .. }
-            | Self::OtherCluster { .. }
-            | Self::Forbidden { .. }
+
             // Neither commands nor queries are refused with these reasons.
             | Self::ConfChange(_)
             | Self::Membership(_)
@@ -299,37 +270,6 @@ impl fmt::Display for Refusal {
             Some(leader) => write!(f, " ({leader} leads)"),
             None => Ok(()),
         }
-    }
-}
-
-impl fmt::Display for UnknownReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::PartlyApplied { applied } => {
-                return write!(
-                    f,
-                    "only {applied} of the commands were applied, and the others never will be"
-                );
-            }
-            &Self::OtherCluster { expected, found } => {
-                return write!(
-                    f,
-                    "it got no answer, and now {}",
-                    RefusalReason::OtherCluster { expected, found }
-                );
-            }
-            &Self::StateMachineFailed { index } => return RefusalReason::StateMachineFailed { index }.fmt(f),
-            Self::Undecided => "the outcome was not decided in time: the command may be applied or not",
-            Self::PassedBySnapshot => {
-                "a snapshot has replaced its part of the log: the command was applied or not"
-            }
-            Self::LeadershipLost => {
-                "this node lost its leadership meanwhile: check the membership, and ask the new leader"
-            }
-            Self::ForwardUnanswered => "the leader did not answer in time: the command may be applied or not",
-            Self::Stopped => "the node stopped while the command was in its log: it may be applied or not",
-            Self::Disconnected => "the connection to the server was lost: the command may be applied or not",
-        })
     }
 }
 

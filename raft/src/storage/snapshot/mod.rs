@@ -57,11 +57,8 @@ pub(super) fn save(
         .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
         .context("write", &temporary);
     let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-    if let Err(error) = named {
-        // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
-        let _ = files.remove(&temporary);
-        return Err(error);
-    }
+    // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
+    named.inspect_err(|_| drop(files.remove(&temporary)))?;
     shared.sync_directory()?;
     group.add_snapshot(last);
     Ok(())

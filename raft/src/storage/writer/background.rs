@@ -60,6 +60,7 @@ struct TaskRunner {
     is_closing: AtomicBool,
 }
 
+#[derive(Default)]
 struct Spares {
     ready: VecDeque<SpareFile>,
     in_progress: bool,
@@ -80,13 +81,7 @@ impl BackgroundWorker {
         ready: VecDeque<SpareFile>,
         next_number: u64,
     ) -> Self {
-        let spares = Mutex::new(Spares {
-            ready,
-            in_progress: false,
-            failure: None,
-            is_failure_reported: false,
-            next_number,
-        });
+        let spares = Mutex::new(Spares { ready, next_number, ..Spares::default() });
         let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
         shared.check_free_space(segment_bytes);
         Self {

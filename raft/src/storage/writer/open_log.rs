@@ -43,8 +43,7 @@ impl OpenLog {
 
     pub(crate) fn start_thread(&mut self) -> io::Result<()> {
         let (tasks, writer) = (self.writer.lock().background.delegate(), Arc::clone(&self.writer));
-        let builder = thread::Builder::new().name("log-background".to_owned());
-        self.thread = Some(builder.spawn(move || maintain(&tasks, &writer))?);
+        self.thread = Some(thread::spawn("log-background", move || maintain(&tasks, &writer))?);
         Ok(())
     }
 

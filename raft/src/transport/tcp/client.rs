@@ -9,10 +9,8 @@ use std::{io, time::Duration};
 use super::{
     deadline::Deadline,
     dial::{DialError, reach},
-    handshake::{
-        Caller, Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound,
-    },
-    hello::{Purpose, error::HandshakeError, identity::Identity},
+    handshake::{Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound},
+    hello::{error::HandshakeError, identity::Identity},
     options::TcpOptions,
     security::{Channel, Codec, Reading, Writing},
     sockets::Socket,
@@ -102,10 +100,4 @@ pub(crate) fn connect_to_server(
         cluster,
         node,
     })
-}
-
-impl Caller {
-    pub(super) fn is_client(&self) -> bool {
-        self.purpose == Purpose::Client
-    }
 }

@@ -30,22 +30,3 @@ impl Deadline {
         self.remaining().is_none()
     }
 }
-
-/// Measures the time since it was created.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Stopwatch(Instant);
-
-impl Stopwatch {
-    pub(super) fn start() -> Self {
-        Self(Instant::now())
-    }
-
-    pub(super) fn elapsed(self) -> Duration {
-        self.0.elapsed()
-    }
-
-    /// Returns the elapsed time in microseconds, as it is sent in a ping.
-    pub(super) fn micros(self) -> u64 {
-        u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX)
-    }
-}

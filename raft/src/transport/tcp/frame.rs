@@ -5,10 +5,8 @@
 
 use std::io::{self, BufReader, Read};
 
-use bytes::{Buf as _, BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
-
-use crate::group::GroupId;
 
 /// The size of the header before a frame's body.
 pub(crate) const HEADER_LENGTH: usize = 9;
@@ -19,14 +17,14 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
-    /// One message.
+    /// The id of a group, and one of its messages.
     Message = 1,
     /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
     Ping = 2,
     /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its sender is
     /// alive while it receives a large frame or prepares an answer.
     Pong = 3,
-    /// Starts the transfer of a snapshot. Contains the size of its data, and its message without the data.
+    /// Starts the transfer of a snapshot. Contains its group, the size of its data, and its message without the data.
     SnapshotHead = 4,
     /// The number of bytes of the snapshot's data that the receiver has, and their checksum. The sender continues from
     /// there.
@@ -45,14 +43,8 @@ pub(crate) enum Kind {
     Request = 11,
     /// The answer to a `Request`.
     Response = 12,
-    /// One message of a group other than the main one. Contains the group, followed by the same data as
-    /// [`Message`](Self::Message).
-    GroupMessage = 13,
-    /// Starts the transfer of a snapshot of a group other than the main one. Contains the group, followed by the same
-    /// data as [`SnapshotHead`](Self::SnapshotHead).
-    GroupSnapshotHead = 14,
     /// A heartbeat for all groups that the two servers share.
-    ServerHeartbeat = 15,
+    ServerHeartbeat = 13,
 }
 
 impl Kind {
@@ -70,36 +62,10 @@ impl Kind {
             10 => Self::Address,
             11 => Self::Request,
             12 => Self::Response,
-            13 => Self::GroupMessage,
-            14 => Self::GroupSnapshotHead,
-            15 => Self::ServerHeartbeat,
+            13 => Self::ServerHeartbeat,
             _ => return None,
         })
     }
-
-    /// Returns the corresponding kind for groups other than the main one. `self` must be `Message` or `SnapshotHead`.
-    const fn of_groups(self) -> Self {
-        if matches!(self, Self::SnapshotHead) { Self::GroupSnapshotHead } else { Self::GroupMessage }
-    }
-}
-
-/// Starts the body of a frame of `kind` that belongs to a group. Returns the kind to pass to [`end`].
-pub(super) fn put_group(buffer: &mut BytesMut, group: GroupId, kind: Kind) -> Kind {
-    if group == GroupId::DEFAULT {
-        return kind;
-    }
-    buffer.put_u32(group.0);
-    kind.of_groups()
-}
-
-/// Removes the group from the beginning of a body, and returns it. Returns `None` if the frame is neither of `kind` nor
-/// of the corresponding kind for other groups.
-pub(super) fn take_group(frame: &mut Frame, kind: Kind) -> Option<GroupId> {
-    if frame.kind == kind {
-        return Some(GroupId::DEFAULT);
-    }
-    let group = (frame.kind == kind.of_groups()).then(|| frame.body.try_get_u32().ok())??;
-    Some(GroupId(group)).filter(|group| *group != GroupId::DEFAULT)
 }
 
 /// A received frame.

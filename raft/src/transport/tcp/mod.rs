@@ -490,6 +490,6 @@ impl HeartbeatTransport for TcpTransport {
     }
 
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
-        self.running.0.send_server_heartbeat(to, heartbeat);
+        self.running.0.send_server_heartbeat(to, &heartbeat);
     }
 }

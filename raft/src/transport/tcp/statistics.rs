@@ -145,13 +145,8 @@ impl ConnectionRefusal {
 }
 
 /// Counters for all reasons of a kind.
+#[derive(Default)]
 pub(super) struct CountsByReason([AtomicU64; ConnectionRefusal::ALL.len()]);
-
-impl Default for CountsByReason {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicU64::new(0)))
-    }
-}
 
 impl CountsByReason {
     /// Adds `more` to a counter. Returns the new value.

@@ -71,7 +71,7 @@ impl Threads {
                 threads.catch(&name, body);
             }
         };
-        let thread = thread::Builder::new().name(name).spawn(watched)?;
+        let thread = thread::spawn(name, watched)?;
         running.push(thread.thread().id());
         Ok(())
     }

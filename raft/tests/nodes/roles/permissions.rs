@@ -5,7 +5,6 @@ use quorate::{
     LogIndex,
     client::{Admin, OperationError},
     internals::sessions::{SessionCommand, SessionId},
-    runtime::RefusalReason,
     typed::CallError,
 };
 
@@ -30,7 +29,6 @@ const REQUESTS: Variants = &[
     ("led groups", ADMIN),
     ("admin", ADMIN),
     ("backup", ADMIN),
-    ("fetch chunk", ADMIN),
     ("bootstrap", SERVER),
     ("join", SERVER),
     ("versions", SERVER),
@@ -39,7 +37,6 @@ const REQUESTS: Variants = &[
     ("can export", SERVER),
     ("pause", SERVER),
     ("export", SERVER),
-    ("end download", ADMIN),
     ("digest", ADMIN),
     ("locate", SERVER),
     ("repair", SERVER),
@@ -86,7 +83,7 @@ const SYSTEM_COMMANDS: Variants =
 
 /// The numbers of the two requests that contain a request to a group.
 const GROUP: u8 = 0;
-const FORWARDED: u8 = 13;
+const FORWARDED: u8 = 12;
 
 /// Returns a request that proposes `command` to the main group.
 fn propose(request: u8, command: &[u8]) -> Vec<u8> {
@@ -222,9 +219,9 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
         let _server = start(server(data.path(), &address, credential(Role::Server)));
         let client = with(Client::<Words>::builder([&address]), credential(Role::Client)).connect();
         assert_eq!(client.call(add("a")).unwrap(), 1);
-        let forbidden = RefusalReason::Forbidden { needs: Role::Admin };
+        let forbidden = CallError::Forbidden { needs: Role::Admin };
         let error = client.with_timeout(std::time::Duration::MAX).begin_epoch(0).unwrap_err();
-        assert!(matches!(error, CallError::NotAccepted(refusal) if refusal.reason == forbidden), "{error}");
+        assert_eq!(error, forbidden);
         assert!(
             error.to_string().contains("needs the role `admin`: connect with an admin's secret"),
             "{error}"

@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate::{
     DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, client::OperationError,
-    runtime::RefusalReason, server::GroupError, typed::CallError,
+    typed::CallError,
 };
 use slog::{Discard, Logger, o};
 
@@ -26,7 +26,7 @@ fn count(word: &str) -> impl FnOnce(&Words) -> u64 + Send + 'static {
 }
 
 fn is_removed(result: &Result<u64, CallError>) -> bool {
-    matches!(result, Err(CallError::NotAccepted(refusal)) if refusal.reason == RefusalReason::GroupRemoved)
+    matches!(result, Err(CallError::GroupRemoved))
 }
 
 /// Returns the groups in the log of the server at `address`. The server must have stopped.
@@ -234,18 +234,22 @@ fn what_cannot_be_a_group_is_refused_with_a_reason() {
     start_on(&server, "orders");
     let error = server.group("orders").start(()).unwrap_err();
     assert!(
-        matches!(&error, GroupError::OtherType { .. }) && error.to_string().contains("Words, not ()"),
+        matches!(&error, ServerError::Config(_)) && error.to_string().contains("Words, not ()"),
         "{error}"
     );
-    assert!(matches!(server.group("").start(()), Err(GroupError::NoName)));
-    assert!(matches!(server.group("x".repeat(201)).start(()), Err(GroupError::NameTooLong { .. })));
+    assert!(
+        matches!(server.group("").start(()), Err(ServerError::Config(text)) if text.contains("needs a name"))
+    );
+    assert!(
+        matches!(server.group("x".repeat(201)).start(()), Err(ServerError::Config(text)) if text.contains("201 bytes"))
+    );
     let error = server.group("payments").on(["10.0.0.9:7000"]).start(()).unwrap_err().to_string();
     assert!(
         error.contains("no server 10.0.0.9:7000 belongs to the cluster; its servers are n1 at"),
         "{error}"
     );
     server.stop().unwrap();
-    assert!(matches!(server.group("payments").start(()), Err(GroupError::Stopped(_))));
+    assert!(matches!(server.group("payments").start(()), Err(ServerError::Stopped(_))));
 }
 
 #[test]

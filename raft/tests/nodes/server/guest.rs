@@ -14,10 +14,10 @@ use std::{
     time::Duration,
 };
 
+use quorate::server::ServerError;
 use quorate::{
     Client, Group, Server,
     runtime::{RefusalReason, StopReason},
-    server::GroupError,
     transport::tcp::Secret,
     typed::CallError,
 };
@@ -148,7 +148,10 @@ fn a_closure_does_not_wait_for_the_whole_server() {
         )
     });
     let (started, backup, has_panicked) = results.unwrap();
-    assert!(matches!(started, Some(GroupError::WouldDeadlock)) && has_panicked);
+    assert!(
+        matches!(started, Some(ServerError::Config(text)) if text.contains("cannot start a group"))
+            && has_panicked
+    );
     assert!(backup.unwrap_err().to_string().contains("return first"));
 }
 

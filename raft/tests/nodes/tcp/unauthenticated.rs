@@ -201,7 +201,7 @@ fn a_node_that_speaks_for_another_is_closed() {
     let endpoint = Endpoint::new(1, quick());
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
         let mut socket = caller(&endpoint);
-        let mut bytes = bytes::BytesMut::new();
+        let mut bytes = bytes::BytesMut::zeroed(4);
         quorate::wire::encode(&forged, &mut bytes).unwrap();
         socket.write_all(&frame(1, &bytes)).unwrap();
         assert!(until_closed(socket).is_empty());

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{
-    runtime::{RefusalReason, UnknownReason},
-    typed::CallError,
-};
+use quorate::{runtime::RefusalReason, typed::CallError};
 
 use super::caller::{Before, Caller};
 use crate::{
@@ -31,12 +28,10 @@ impl Caller {
         let is_premature = match error {
             CallError::TimedOut | CallError::WaitTimedOut => true,
             CallError::Unreachable(_) => is_read,
-            CallError::Unknown(UnknownReason::OtherCluster { .. }) => self.has_own_server(before),
-            CallError::NotAccepted(refusal) => match refusal.reason {
-                RefusalReason::OtherCluster { .. } => self.has_own_server(before),
-                RefusalReason::NoLeader | RefusalReason::Unreachable | RefusalReason::ReadTimeout => is_read,
-                _ => false,
-            },
+            CallError::OtherCluster { .. } => self.has_own_server(before),
+            CallError::NotAccepted(refusal) => {
+                is_read && matches!(refusal.reason, RefusalReason::NoLeader | RefusalReason::ReadTimeout)
+            }
             _ => false,
         };
         let took = before.instant.elapsed();

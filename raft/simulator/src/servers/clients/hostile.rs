@@ -69,7 +69,7 @@ fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
         ("remove a server", vec![1, 6, 1, 0, 1]),
         ("remove a group", vec![1, 6, 2, 4, group]),
         ("take a backup", vec![1, 7]),
-        ("pause the replicas", vec![1, 17, 0xff, 0x7f]),
-        ("pose as a server that forwards", vec![1, 14, group, 2]),
+        ("pause the replicas", vec![1, 14, 0xff, 0x7f]),
+        ("pose as a server that forwards", vec![1, 12, group, 2]),
     ]
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{
     runtime::{StartError, StopReason},
-    server::{GroupError, JoinError, ServerError},
+    server::ServerError,
     storage::OpenError,
     transport::tcp::TcpError,
 };
@@ -58,10 +58,10 @@ impl Exit {
             Self::NotStarted(
                 ServerError::Directory { .. } | ServerError::Network(TcpError::Incarnations { .. }),
             ) => true,
-            Self::NotStarted(ServerError::Log(error)) | Self::GroupNotStarted(GroupError::Log(error)) => {
+            Self::NotStarted(ServerError::Log(error)) | Self::GroupNotStarted(ServerError::Log(error)) => {
                 of_log(error)
             }
-            Self::NotStarted(ServerError::Node(error)) | Self::GroupNotStarted(GroupError::Node(error)) => {
+            Self::NotStarted(ServerError::Node(error)) | Self::GroupNotStarted(ServerError::Node(error)) => {
                 of_node(error)
             }
             Self::NotStarted(ServerError::Stopped(reason)) | Self::Stopped(reason) => {
@@ -74,13 +74,7 @@ impl Exit {
 
 /// Returns whether the error says that files of the directory are damaged or missing.
 const fn reports_damage(error: &ServerError) -> bool {
-    matches!(
-        error,
-        ServerError::Damaged(_)
-            | ServerError::IdentityMissing(_)
-            | ServerError::LogReplaced(_)
-            | ServerError::Log(OpenError::Damaged(_))
-    )
+    matches!(error, ServerError::Damaged(_) | ServerError::Log(OpenError::Damaged(_)))
 }
 
 impl Operators {
@@ -118,7 +112,7 @@ impl Operators {
                 self.on_removed(hosts, at)
             }
             Exit::NotStarted(ServerError::ProgramTooOld(_))
-            | Exit::GroupNotStarted(GroupError::ProgramTooOld { .. })
+            | Exit::GroupNotStarted(ServerError::ProgramTooOld(_))
             | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
                 if text.contains("supports it only up to version") =>
             {
@@ -126,12 +120,14 @@ impl Operators {
                 host.options.is_latest = true;
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
-            Exit::NotStarted(ServerError::Join(error)) => self.on_join_error(hosts, at, error),
-            Exit::NotStarted(ServerError::TimedOut(_) | ServerError::NotInList { .. }) => {
+            Exit::NotStarted(ServerError::Refused(_)) => self.on_refusal(hosts, at, &text),
+            Exit::NotStarted(error)
+                if matches!(error, ServerError::TimedOut(_)) || text.contains("servers does not contain") =>
+            {
                 correct_addresses(hosts, at);
                 true
             }
-            Exit::NotStarted(ServerError::NotRepaired { .. }) => {
+            Exit::NotStarted(ServerError::NotRepaired(_)) => {
                 self.context.lock().damage_warnings.insert(host.machine.host());
                 // The error says which servers must be started, or could not be reached.
                 correct_addresses(hosts, at);
@@ -176,26 +172,35 @@ impl Operators {
     }
 
     /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
-    fn on_join_error(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
+    fn on_refusal(&mut self, hosts: &mut Hosts, at: usize, text: &str) -> bool {
         let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
-        match error {
-            JoinError::OtherListBefore { before } if before.contains(&host.options.address) => {
-                host.options.bootstrap = Bootstrap::Create(before.iter().cloned().collect());
+        if let Some((list, _)) = text.split_once(": start it with that list") {
+            let before: Vec<_> =
+                list.split([' ', ',']).filter(|word| word.contains(':')).map(str::to_owned).collect();
+            if before.contains(&host.options.address) {
+                host.options.bootstrap = Bootstrap::Create(before);
+            } else {
+                self.start_as_new_member(hosts, at);
             }
-            JoinError::OtherListBefore { .. } => self.start_as_new_member(hosts, at),
-            JoinError::ClusterExists { address } => {
-                (host.options.bootstrap, host.options.takes_over) =
-                    (Bootstrap::Join(vec![address.clone()]), host.was_member);
+        } else if let Some((address, _)) = text.split_once(" belongs to a cluster already") {
+            (host.options.bootstrap, host.options.takes_over) =
+                (Bootstrap::Join(vec![address.to_owned()]), host.was_member);
+        } else if text.contains("regards this server as a member") && !members.is_empty() {
+            (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
+        } else if text.contains("stop all initial members") {
+            if was_settled {
+                return false;
             }
-            JoinError::Claimed { .. } if !members.is_empty() => {
-                (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
-            }
-            JoinError::EmptiedDuringBootstrap { .. } if was_settled => return false,
-            JoinError::EmptiedDuringBootstrap { .. } => self.bootstrap_again(hosts),
-            // The address belongs to the server that was here before, or the program is too old.
-            JoinError::Refused { reason, .. } if reason.contains("version") => host.options.is_latest = true,
-            JoinError::Refused { .. } => host.options.takes_over = true,
-            _ => correct_addresses(hosts, at),
+            self.bootstrap_again(hosts);
+        } else if let Some((_, reason)) = text.split_once("does not let this server join") {
+            // The program is too old, or the address belongs to the server that was here before.
+            *(if reason.contains("version") {
+                &mut host.options.is_latest
+            } else {
+                &mut host.options.takes_over
+            }) = true;
+        } else {
+            correct_addresses(hosts, at);
         }
         true
     }

@@ -44,18 +44,19 @@ fn the_id_of_a_cluster_stays_as_it_is() {
 fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
     let mut one = bootstrap(3, 0);
     let willing = |member, addresses| BootstrapState::Willing { member, addresses, has_given_up: false };
-    let told = |error: Result<(), JoinError>| error.unwrap_err();
+    let told = |error: Result<(), ServerError>| error.unwrap_err().to_string();
     let differ = told(one.receive("s1", willing(member(1, 11), addresses(4))));
-    assert!(matches!(differ, JoinError::ListsDiffer { .. }), "{differ}");
+    assert!(differ.contains("has another list"), "{differ}");
     let other = told(one.receive("s2", willing(member(1, 11), addresses(3))));
-    assert!(matches!(other, JoinError::OtherAddress { .. }), "{other}");
+    assert!(other.contains("uses the address s1 itself"), "{other}");
     // The others have created a cluster with the earlier store of this server.
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
-    let exists = told(one.receive("s1", BootstrapState::Created(earlier)));
-    assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
+    let mut late = bootstrap(3, 0);
+    late.receive("s1", BootstrapState::Created(earlier)).unwrap();
+    assert_eq!(late.step(), Step::Join("s1".to_owned()));
     one.receive("s1", BootstrapState::Joining).unwrap();
     one.receive("s2", BootstrapState::Joining).unwrap();
-    assert!(matches!(one.failure(), Some(JoinError::JoinsInstead { .. })));
+    assert!(one.failure().unwrap().to_string().contains("is waiting to join"));
 }
 
 #[test]
@@ -66,8 +67,8 @@ fn an_initial_member_whose_directory_was_emptied_waits_until_the_others_know_whe
     emptied.receive("s1", bound_state(true)).unwrap();
     assert!(emptied.failure().is_none() && emptied.step() == Step::Ask);
     assert_eq!(emptied.pending().count(), 2, "the others may have created the cluster");
-    let exists = emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap_err();
-    assert!(matches!(exists, JoinError::ClusterExists { .. }), "{exists}");
+    emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
+    assert_eq!(emptied.step(), Step::Join("s2".to_owned()));
 
     // A server that is bound learns that the cluster exists without the emptied server.
     let mut bound = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
@@ -109,6 +110,7 @@ impl Simulated {
         let Some(process) = &mut self.process else { return };
         match process.step() {
             Step::Ask => {}
+            Step::Join(_) => (self.process, self.is_refused) = (None, true),
             Step::Bind(members) => {
                 self.bound = Some(members.clone());
                 if random.random_bool(0.1) {
@@ -214,8 +216,9 @@ fn servers_are_told_to_begin_again_only_if_none_of_them_can_create_the_cluster()
             let state = servers[from].state();
             servers[to].receive(&format!("s{from}"), state).unwrap();
         }
-        let fails =
-            |server: &Bootstrap| matches!(server.failure(), Some(JoinError::EmptiedDuringBootstrap { .. }));
+        let fails = |server: &Bootstrap| {
+            server.failure().is_some_and(|error| error.to_string().contains("was emptied"))
+        };
         assert_eq!(servers.each_ref().map(fails), [!has_heard_of_lost_store; 3]);
         assert_eq!(servers[2].step() == Step::Begin(members.clone()), has_heard_of_lost_store);
     }

@@ -35,7 +35,7 @@ use crate::{
 
 pub(crate) struct Snapshots {
     pub(crate) compaction: Compaction,
-    copies: StreamedSnapshots,
+    pub(super) copies: StreamedSnapshots,
     /// The snapshot that another thread must write next.
     pub(crate) task: Option<Box<SnapshotTask>>,
 }
@@ -124,18 +124,6 @@ impl SnapshotTask {
 }
 
 impl Snapshots {
-    /// `stored` is the last entry in the stored snapshot, and `applied` the last one that the state machine contains.
-    pub(super) fn new(
-        context: &Context,
-        seed: u64,
-        (stored, applied): (LogIndex, LogIndex),
-        saver: Box<dyn SnapshotSaver>,
-        copies: StreamedSnapshots,
-    ) -> Self {
-        let compaction = Compaction::new(context.options.compact_after_bytes, seed, stored, applied, saver);
-        Self { compaction, copies, task: None }
-    }
-
     pub(super) fn on_tick(&mut self) {
         self.compaction.on_tick();
         self.copies.on_tick();

@@ -78,12 +78,6 @@ pub(crate) struct StreamingStorage<S> {
     pub(crate) superseded: Option<LogIndex>,
 }
 
-impl<S> StreamingStorage<S> {
-    pub(crate) fn new(storage: S) -> Self {
-        Self { storage, copies: StreamedSnapshots::default(), superseded: None }
-    }
-}
-
 impl<S: Storage> Storage for StreamingStorage<S> {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
         self.storage.initial_state()
@@ -179,7 +173,7 @@ impl SnapshotSource for Streamed {
             }
         };
         // The thread ends when everything is written, or when the reader is dropped.
-        thread::Builder::new().name("quorate-copy".to_owned()).spawn(run)?;
+        thread::spawn("quorate-copy", run)?;
         Ok(Box::new(reader))
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use crate::{
     consensus::NodeId,
     env::{file_system, fs, sync::Mutex},
-    transport::tcp::error::TcpError,
+    transport::tcp::{error::TcpError, hello::error::HandshakeError},
     util::atomic_file,
 };
 
@@ -25,15 +25,6 @@ const FORMAT: &str = "quorate incarnations 1";
 pub(crate) struct Incarnations {
     known: Mutex<BTreeMap<NodeId, u64>>,
     file: Option<PathBuf>,
-}
-
-/// Why a peer is refused.
-#[derive(Debug)]
-pub(crate) enum IncarnationError {
-    /// Its incarnation is different from the known one.
-    Changed { known: u64 },
-    /// The peer is new, and its incarnation could not be stored.
-    IncarnationNotSaved(io::Error),
 }
 
 impl Incarnations {
@@ -50,16 +41,11 @@ impl Incarnations {
 
     /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation is
     /// stored.
-    pub(crate) fn check(
-        &self,
-        node: NodeId,
-        incarnation: u64,
-        is_ours: bool,
-    ) -> Result<(), IncarnationError> {
+    pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_ours: bool) -> Result<(), HandshakeError> {
         let mut known = self.known.lock();
         match known.get(&node) {
             Some(before) if *before == incarnation => Ok(()),
-            Some(before) => Err(IncarnationError::Changed { known: *before }),
+            Some(before) => Err(HandshakeError::Incarnation { node, theirs: incarnation, known: *before }),
             // Do not store unknown callers, because they could claim any number of ids.
             None if !is_ours => Ok(()),
             None => {
@@ -69,9 +55,9 @@ impl Incarnations {
                 });
                 // If the incarnation could not be written to disk, a restart would forget it. So do not rely on it now
                 // either.
-                written.map_err(|error| {
+                written.map_err(|source| {
                     known.remove(&node);
-                    IncarnationError::IncarnationNotSaved(error)
+                    HandshakeError::IncarnationNotSaved { node, source }
                 })
             }
         }
@@ -133,7 +119,10 @@ mod tests {
         let incarnations = Incarnations::open(None).unwrap();
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
-        assert!(matches!(incarnations.check(NODE, 8, true), Err(IncarnationError::Changed { known: 7 })));
+        assert!(matches!(
+            incarnations.check(NODE, 8, true),
+            Err(HandshakeError::Incarnation { known: 7, .. })
+        ));
         assert!(incarnations.check(NODE, 7, true).is_ok(), "whoever lies changes nothing");
     }
 
@@ -153,7 +142,7 @@ mod tests {
         assert!(before.check(NodeId(u64::MAX), u64::MAX, true).is_ok());
         let after = Incarnations::open(file).unwrap();
         assert_eq!(*after.known.lock(), BTreeMap::from([(NODE, 7), (NodeId(u64::MAX), u64::MAX)]));
-        assert!(matches!(after.check(NODE, 8, true), Err(IncarnationError::Changed { known: 7 })));
+        assert!(matches!(after.check(NODE, 8, true), Err(HandshakeError::Incarnation { known: 7, .. })));
         fs::remove_dir_all(directory).unwrap();
     }
 
@@ -164,7 +153,7 @@ mod tests {
         for _ in 0..2 {
             assert!(matches!(
                 incarnations.check(NODE, 7, true),
-                Err(IncarnationError::IncarnationNotSaved(_))
+                Err(HandshakeError::IncarnationNotSaved { .. })
             ));
         }
         fs::remove_dir_all(directory).unwrap();

@@ -15,8 +15,7 @@ use std::{
 use super::{
     deadline::Deadline,
     hello::{
-        Hello, InvalidHello, Protection, Purpose, VERSION, error::HandshakeError, identity::Identity,
-        read_first_bytes,
+        Hello, Protection, Purpose, VERSION, error::HandshakeError, identity::Identity, read_first_bytes,
     },
     options::TcpOptions,
     security::{Channel, noise::NoiseChannel},
@@ -25,7 +24,7 @@ use super::{
 };
 use crate::{consensus::NodeId, env::sync::RwLock};
 use duplicate_nodes::DuplicateDetector;
-use incarnations::{IncarnationError, Incarnations};
+use incarnations::Incarnations;
 
 const ACCEPTED: u8 = 0;
 
@@ -209,16 +208,7 @@ impl Handshake<'_> {
 
     fn check_incarnation(&self, theirs: &Hello, is_ours: bool) -> Result<(), HandshakeError> {
         let Identity { node, incarnation, .. } = theirs.own;
-        self.incarnations.check(node, incarnation, is_ours).map_err(
-            |unauthenticated| match unauthenticated {
-                IncarnationError::Changed { known } => {
-                    HandshakeError::Incarnation { node, theirs: incarnation, known }
-                }
-                IncarnationError::IncarnationNotSaved(source) => {
-                    HandshakeError::IncarnationNotSaved { node, source }
-                }
-            },
-        )?;
+        self.incarnations.check(node, incarnation, is_ours)?;
         if is_ours && self.duplicates.is_duplicate(node, theirs.boot_id) {
             return Err(HandshakeError::DuplicateNode(node));
         }
@@ -245,10 +235,7 @@ impl Handshake<'_> {
     fn receive(&self, channel: &mut dyn Channel) -> Result<Hello, HandshakeError> {
         // Inside an encrypted connection, the hello has the same format.
         let bytes = read_first_bytes(&mut *channel.before(self.deadline), Protection::None)?;
-        Hello::from_bytes(&bytes).map_err(|invalid| match invalid {
-            InvalidHello::Foreign => HandshakeError::Foreign,
-            InvalidHello::Damaged => HandshakeError::Damaged,
-        })
+        Hello::from_bytes(&bytes)
     }
 }
 

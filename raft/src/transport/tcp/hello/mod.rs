@@ -77,42 +77,24 @@ impl fmt::Display for Protection {
     }
 }
 
-/// Why a hello could not be decoded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum InvalidHello {
-    /// The bytes are not a hello.
-    Foreign,
-    /// The checksum does not match.
-    Damaged,
-}
-
 /// The purpose of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Purpose {
     /// Sends messages until the connection breaks.
-    Messages,
+    Messages = 1,
     /// Sends one snapshot, or the part of it that the receiver still needs.
-    Snapshot,
+    Snapshot = 3,
     /// Requests of a caller that is not a node, such as a client.
-    Client,
+    Client = 4,
 }
 
 impl Purpose {
     pub(super) const fn code(self) -> u8 {
-        match self {
-            Self::Messages => 1,
-            Self::Snapshot => 3,
-            Self::Client => 4,
-        }
+        self as u8
     }
 
-    pub(super) const fn of(code: u8) -> Option<Self> {
-        match code {
-            1 => Some(Self::Messages),
-            3 => Some(Self::Snapshot),
-            4 => Some(Self::Client),
-            _ => None,
-        }
+    pub(super) fn of(code: u8) -> Option<Self> {
+        [Self::Messages, Self::Snapshot, Self::Client].into_iter().find(|purpose| purpose.code() == code)
     }
 }
 
@@ -141,14 +123,14 @@ impl Hello {
 
     /// Decodes a hello. A hello of another version is decoded as far as the versions agree, which is up to
     /// `code`.
-    pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, InvalidHello> {
+    pub(super) fn from_bytes(bytes: &[u8; LENGTH]) -> Result<Self, HandshakeError> {
         if bytes[..8] != MAGIC {
-            return Err(InvalidHello::Foreign);
+            return Err(HandshakeError::Foreign);
         }
         let version = u16::from_be_bytes([bytes[8], bytes[9]]);
         let is_whole = crc32fast::hash(&bytes[..LENGTH - 4]).to_be_bytes() == bytes[LENGTH - 4..];
         if version == VERSION && !is_whole {
-            return Err(InvalidHello::Damaged);
+            return Err(HandshakeError::Damaged);
         }
         let code = bytes[10];
         let number = |at: usize| bytes[at..at + 8].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -204,7 +186,7 @@ mod tests {
     #[test]
     fn a_hello_survives_its_way() {
         files::expect_today("hellos-1", &[("hello", hello().to_bytes().to_vec())]);
-        assert_eq!(Hello::from_bytes(&hello().to_bytes()), Ok(hello()));
+        assert_eq!(Hello::from_bytes(&hello().to_bytes()).unwrap(), hello());
     }
 
     #[test]
@@ -224,7 +206,10 @@ mod tests {
             let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;
             match Hello::from_bytes(&bytes) {
-                Err(error) => assert_eq!(error == InvalidHello::Foreign, at < 8, "byte {at}"),
+                Err(error) => {
+                    let expected = if at < 8 { HandshakeError::Foreign } else { HandshakeError::Damaged };
+                    assert_eq!(error.refusal(), expected.refusal(), "byte {at}");
+                }
                 Ok(read) => assert_ne!(read.version, VERSION, "byte {at}"),
             }
         }

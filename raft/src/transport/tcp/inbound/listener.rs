@@ -8,9 +8,9 @@ use std::{
 };
 
 use super::messages;
+use crate::util::resource_errors::lacks_descriptor;
 use crate::{
     env::{
-        is_out_of_descriptors,
         net::{TcpListener, TcpStream},
         thread,
     },
@@ -51,7 +51,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
             // The caller has already closed the connection. This does not affect later ones.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                if is_out_of_descriptors(&error) {
+                if lacks_descriptor(&error) {
                     // Close connections whose caller has not introduced itself, because a peer may need their file
                     // descriptors.
                     let closed = shared.unauthenticated.close_beyond(shared.unauthenticated.len() / 2);

@@ -7,28 +7,28 @@ use std::{
     time::Duration,
 };
 
+use bytes::Buf;
 use bytes::BytesMut;
 use slog::debug;
 
 use super::snapshots;
+
+use crate::util::codec;
 use crate::{
     consensus::{Envelope, NodeId},
     group::GroupId,
     health::{self, raise},
-    transport::{
-        heartbeat::ServerHeartbeat,
-        tcp::{
-            client::ClientConnection,
-            deadline::Deadline,
-            frame::{self, FrameError, FrameReader, Kind},
-            handshake::{Caller, secure_inbound},
-            hello::{Purpose, error::HandshakeError},
-            peer::Peer,
-            security::{Reading, Writing},
-            sockets::{OpenSocket, Socket},
-            state::Shared,
-            statistics::add,
-        },
+    transport::tcp::{
+        client::ClientConnection,
+        deadline::Deadline,
+        frame::{self, FrameError, FrameReader, Kind},
+        handshake::{Caller, secure_inbound},
+        hello::{Purpose, error::HandshakeError},
+        peer::Peer,
+        security::{Reading, Writing},
+        sockets::{OpenSocket, Socket},
+        state::Shared,
+        statistics::add,
     },
     wire::{self, WireError},
 };
@@ -51,7 +51,7 @@ fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, W
     let mut channel = secure_inbound(&shared.options, socket.clone(), handshake.deadline)?;
     let is_ours = |node| shared.peer(node).is_some();
     let caller = handshake.answer(&mut *channel, is_ours)?;
-    if caller.is_client() {
+    if caller.purpose == Purpose::Client {
         if let Some(client_acceptor) = shared.client_acceptor() {
             client_acceptor.accept(ClientConnection::new(channel)?);
         }
@@ -207,7 +207,9 @@ impl Receiver<'_> {
         loop {
             let mut frame = frames.read_next()?;
             self.count_bytes(frame.body.len());
-            if let Some(group) = frame::take_group(&mut frame, Kind::Message) {
+            if frame.kind == Kind::Message
+                && let Ok(group) = frame.body.try_get_u32().map(GroupId)
+            {
                 let envelope = self.checked(group, wire::decode(frame.body)?)?;
                 if let Some(peer) = self.peer() {
                     add(&peer.counters.messages_received, 1);
@@ -216,8 +218,7 @@ impl Receiver<'_> {
             } else if frame.kind == Kind::Ping {
                 frames.connection().pong(&frame.body)?;
             } else if frame.kind == Kind::ServerHeartbeat {
-                let heartbeat =
-                    ServerHeartbeat::decode(&frame.body).ok_or(FrameError::Misplaced(frame.kind))?;
+                let heartbeat = codec::decode(&frame.body).map_err(|_| FrameError::Misplaced(frame.kind))?;
                 self.shared.receive_server_heartbeat(self.node, heartbeat);
             } else if frame.kind == Kind::Address {
                 self.shared.learn_address(self.node, &frame.body);

@@ -83,7 +83,13 @@ impl SnapshotConnection<'_> {
         let mut frame = self.next()?;
         let kind = frame.kind;
         let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
-        let group = frame::take_group(&mut frame, Kind::SnapshotHead).ok_or_else(misplaced)?;
+        let group = frame
+            .body
+            .try_get_u32()
+            .ok()
+            .filter(|_| kind == Kind::SnapshotHead)
+            .map(GroupId)
+            .ok_or_else(misplaced)?;
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
         let envelope = self.receiver.checked(group, wire::decode(frame.body)?)?;
         let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };

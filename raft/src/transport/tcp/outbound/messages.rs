@@ -12,11 +12,12 @@ use std::{
 
 use slog::{debug, info};
 
+use crate::env::Instant;
 use crate::{
     env::thread,
     group::GroupId,
     transport::tcp::{
-        deadline::{Deadline, Stopwatch},
+        deadline::Deadline,
         frame::{FrameReader, Kind},
         handshake::PeerLimits,
         hello::Purpose,
@@ -59,7 +60,7 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
         Ok(connection) => {
             peer.queue.settle();
             peer.record_connected();
-            let link = Link { shared: Arc::clone(shared), peer: Arc::clone(peer), since: Stopwatch::start() };
+            let link = Link { shared: Arc::clone(shared), peer: Arc::clone(peer), since: Instant::now() };
             let end = link.carry(connection);
             if !peer.is_closed() {
                 info!(
@@ -89,10 +90,15 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
 struct Link {
     shared: Arc<Shared>,
     peer: Arc<Peer>,
-    since: Stopwatch,
+    since: Instant,
 }
 
 impl Link {
+    /// Returns the age of the link in microseconds, as it is sent in a ping.
+    fn micros(&self) -> u64 {
+        u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
     /// Sends messages and reads answers until one of them fails. Returns the error.
     fn carry(&self, connection: Connection) -> io::Error {
         let Connection { reading, writing, limits, open } = connection;
@@ -110,7 +116,7 @@ impl Link {
             socket.shut();
         };
         let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
-        let end = match thread::Builder::new().name(name).spawn(receive).map(thread::JoinGuard::new) {
+        let end = match thread::spawn(name, receive).map(thread::JoinGuard::new) {
             Ok(_reader) => {
                 let end = self.write_loop(limits);
                 open.shut();
@@ -142,7 +148,7 @@ impl Link {
             }
             let mut writer = self.peer.writer.lock();
             let written = match &mut *writer {
-                Some(writer) if is_time => writer.ask(&self.peer, self.since.micros().to_be_bytes()),
+                Some(writer) if is_time => writer.ask(&self.peer, self.micros().to_be_bytes()),
                 Some(writer) => writer.write(&self.peer),
                 None => return io::Error::other("the connection is closed"),
             };
@@ -159,7 +165,7 @@ impl Link {
             match frames.read_next() {
                 Ok(frame) if frame.kind == Kind::Pong && frame.body.len() == PONG_BYTES => {
                     let asked = frame.body.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-                    let round_trip = self.since.micros().saturating_sub(asked).max(1);
+                    let round_trip = self.micros().saturating_sub(asked).max(1);
                     self.peer.counters.round_trip.store(round_trip, Ordering::Relaxed);
                 }
                 // The peer is receiving a large frame, behind which the pings have to wait.

@@ -18,6 +18,7 @@ use std::{
 use bytes::{BufMut, BytesMut};
 use slog::{debug, info};
 
+use crate::env::Instant;
 use crate::{
     consensus::{Message, SnapshotStatus},
     env::{
@@ -27,7 +28,7 @@ use crate::{
     },
     health::{self, raise},
     transport::tcp::{
-        deadline::{Deadline, Stopwatch},
+        deadline::Deadline,
         dial::DialError,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
         hello::Purpose,
@@ -147,7 +148,7 @@ fn send(
         };
         let name = shared.thread_name(&format!("ping-{}", peer.id));
         // Without this thread, the transfer fails only if the source is slow.
-        let pinger = thread::Builder::new().name(name).spawn(ping).map(thread::JoinGuard::new);
+        let pinger = thread::spawn(name, ping).map(thread::JoinGuard::new);
         // The sender is dropped first, which ends the thread.
         let _running = (running, pinger);
         output.while_reading(|| skip(&mut source, held))?;
@@ -222,28 +223,28 @@ impl Stream<'_> {
     /// Sends the head of the snapshot.
     fn head(&mut self, size: u64, max: usize) -> Result<(), SendError> {
         let start = frame::begin(&mut self.buffer);
-        let kind = frame::put_group(&mut self.buffer, self.message.group, Kind::SnapshotHead);
+        self.buffer.put_u32(self.message.group.0);
         self.buffer.put_u64(size);
         wire::encode_without_data(&self.message.envelope, &mut self.buffer);
         let bytes = self.buffer.len() - HEADER_LENGTH;
         if bytes > max {
             return Err(TooLarge { bytes, max }.into());
         }
-        Ok(self.send(start, kind)?)
+        Ok(self.send(start, Kind::SnapshotHead)?)
     }
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`FlowControl`].
     fn data(&mut self, source: &mut Source, backoff: &mut Backoff) -> Result<(), SendError> {
         let (mut flow_control, mut arrived) = (FlowControl::new(), source.position());
         // The end of each unacknowledged piece, and when it was sent.
-        let mut unanswered: VecDeque<(u64, Stopwatch)> = VecDeque::new();
+        let mut unanswered: VecDeque<(u64, Instant)> = VecDeque::new();
         while arrived < source.size() {
             if self.peer.snapshot.is_superseded() {
                 return Err(SendError::Superseded);
             }
             if source.left() > 0 && source.position() - arrived < flow_control.window() {
                 self.chunk(source, flow_control.piece())?;
-                unanswered.push_back((source.position(), Stopwatch::start()));
+                unanswered.push_back((source.position(), Instant::now()));
                 continue;
             }
             let held = self.receive(source.size())?;

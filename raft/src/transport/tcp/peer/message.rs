@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{encoded_entries::EncodedEntries, queue::Item};
 use crate::{
     consensus::{Envelope, Message, Proposal},
     group::GroupId,
     transport::heartbeat::ServerHeartbeat,
+    util::codec,
 };
 
 /// The approximate size of a message in memory, without its entries.
@@ -30,7 +33,7 @@ pub(crate) enum Content {
     Message(GroupMessage, Option<Arc<EncodedEntries>>),
     /// A server heartbeat. It is never dropped to make room, because then all groups that the two servers share would
     /// wake up.
-    ServerHeartbeat(ServerHeartbeat),
+    ServerHeartbeat(Bytes),
 }
 
 impl Queued {
@@ -39,8 +42,9 @@ impl Queued {
         Self { content: Content::Message(message, run), bytes }
     }
 
-    pub(crate) fn heartbeat(heartbeat: ServerHeartbeat) -> Self {
-        Self { bytes: heartbeat.encoded_len(), content: Content::ServerHeartbeat(heartbeat) }
+    pub(crate) fn heartbeat(heartbeat: &ServerHeartbeat) -> Self {
+        let encoded = codec::encode(heartbeat);
+        Self { bytes: encoded.len(), content: Content::ServerHeartbeat(encoded) }
     }
 
     /// Returns the group of a message, or `None` for a server heartbeat.

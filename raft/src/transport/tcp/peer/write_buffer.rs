@@ -2,17 +2,14 @@
 
 use std::io::{self, IoSlice, Write};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{encoded_entries::EncodedEntries, message::GroupMessage};
 use crate::{
     consensus::{Entries, Envelope, Message},
-    transport::{
-        heartbeat::ServerHeartbeat,
-        tcp::{
-            frame::{self, HEADER_LENGTH, Kind},
-            security::Outgoing,
-        },
+    transport::tcp::{
+        frame::{self, HEADER_LENGTH, Kind},
+        security::Outgoing,
     },
     wire,
 };
@@ -49,7 +46,7 @@ impl FrameBuffer {
     ) -> Result<(), TooLarge> {
         let start = frame::begin(&mut self.buffer);
         let GroupMessage { group, envelope } = message;
-        let kind = frame::put_group(&mut self.buffer, *group, Kind::Message);
+        self.buffer.put_u32(group.0);
         let shared = run.map(EncodedEntries::encoded);
         match (&envelope.message, shared) {
             (Message::AppendRequest { previous, commit, .. }, Some(_)) => {
@@ -67,17 +64,10 @@ impl FrameBuffer {
             return Err(TooLarge { bytes, max });
         }
         let tail = shared.map(|run| (&run.hash, run.bytes.len()));
-        frame::end(&mut self.buffer, start, kind, tail);
+        frame::end(&mut self.buffer, start, Kind::Message, tail);
         // The wire format allows fields in any order, so the entries can follow at the end of the append.
         self.shared.extend(shared.map(|run| (self.buffer.len(), run.bytes.clone())));
         Ok(())
-    }
-
-    /// Adds a server heartbeat.
-    pub(crate) fn heartbeat(&mut self, heartbeat: &ServerHeartbeat) {
-        let start = frame::begin(&mut self.buffer);
-        heartbeat.encode(&mut self.buffer);
-        frame::end(&mut self.buffer, start, Kind::ServerHeartbeat, None);
     }
 
     /// Adds a frame of another kind.

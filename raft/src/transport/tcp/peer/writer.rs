@@ -86,8 +86,8 @@ impl PeerWriter {
                 }
                 // Drop a server heartbeat that is too large. The peer notices that one is missing, and keeps its groups
                 // awake.
-                Content::ServerHeartbeat(heartbeat) if heartbeat.encoded_len() > self.max_message_bytes => {}
-                Content::ServerHeartbeat(heartbeat) => self.frames.heartbeat(&heartbeat),
+                Content::ServerHeartbeat(heartbeat) if heartbeat.len() > self.max_message_bytes => {}
+                Content::ServerHeartbeat(heartbeat) => self.frames.frame(Kind::ServerHeartbeat, &heartbeat),
             }
         }
         add(&peer.counters.messages_sent, sent);

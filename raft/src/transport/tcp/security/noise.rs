@@ -196,11 +196,7 @@ impl Codec for NoiseCodec {
             let sealed = self.encryptor.seal(plain)?;
             plain = &plain[sealed..];
         }
-        let sealed = self.encryptor.unsent();
-        raw.extend_from_slice(sealed);
-        let length = sealed.len();
-        self.encryptor.record_sent(length);
-        Ok(())
+        self.encryptor.send(raw)
     }
 }
 

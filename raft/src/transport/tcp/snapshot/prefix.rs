@@ -7,22 +7,21 @@ use crc32fast::Hasher;
 ///
 /// The receiver sends the prefix that it already has. If the sender's data begins with the same bytes, it continues
 /// from there.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Prefix {
     pub(crate) bytes: u64,
     pub(crate) checksum: u32,
 }
 
-/// Computes a prefix piece by piece.
-#[derive(Clone, Default)]
-pub(crate) struct GrowingPrefix {
-    bytes: u64,
-    hasher: Hasher,
-}
-
 impl Prefix {
     /// The size of an encoded prefix.
     pub(crate) const ENCODED_BYTES: usize = 12;
+
+    pub(crate) fn push(&mut self, piece: &[u8]) {
+        let mut hasher = Hasher::new_with_initial(self.checksum);
+        hasher.update(piece);
+        (self.bytes, self.checksum) = (self.bytes + piece.len() as u64, hasher.finalize());
+    }
 
     pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {
         let mut encoded = [0; Self::ENCODED_BYTES];
@@ -36,21 +35,5 @@ impl Prefix {
     pub(crate) fn decode(mut encoded: &[u8]) -> Option<Self> {
         let is_prefix = encoded.len() == Self::ENCODED_BYTES;
         is_prefix.then(|| Self { bytes: encoded.get_u64(), checksum: encoded.get_u32() })
-    }
-}
-
-impl GrowingPrefix {
-    pub(crate) fn push(&mut self, piece: &[u8]) {
-        self.bytes += piece.len() as u64;
-        self.hasher.update(piece);
-    }
-
-    pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the current prefix.
-    pub(crate) fn now(&self) -> Prefix {
-        Prefix { bytes: self.bytes, checksum: self.hasher.clone().finalize() }
     }
 }

@@ -2,19 +2,19 @@
 
 use std::io::{self, Read};
 
-use super::prefix::{GrowingPrefix, Prefix};
+use super::prefix::Prefix;
 use crate::consensus::SnapshotData;
 
 /// Reads the data of a snapshot once, from the beginning to the end.
 pub(crate) struct Source {
     reader: Box<dyn Read + Send>,
     size: u64,
-    read: GrowingPrefix,
+    read: Prefix,
 }
 
 impl Source {
     pub(crate) fn open(data: &SnapshotData) -> io::Result<Self> {
-        Ok(Self { reader: data.open()?, size: data.size(), read: GrowingPrefix::default() })
+        Ok(Self { reader: data.open()?, size: data.size(), read: Prefix::default() })
     }
 
     pub(crate) const fn size(&self) -> u64 {
@@ -23,7 +23,7 @@ impl Source {
 
     /// Returns the number of bytes that were read.
     pub(crate) const fn position(&self) -> u64 {
-        self.read.bytes()
+        self.read.bytes
     }
 
     /// Returns the number of bytes that are left.
@@ -47,6 +47,6 @@ impl Source {
 
     /// Returns the size and the checksum of the data that was read.
     pub(crate) fn prefix(&self) -> Prefix {
-        self.read.now()
+        self.read
     }
 }

@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use super::prefix::{GrowingPrefix, Prefix};
+use super::prefix::Prefix;
 use crate::{
     consensus::{SnapshotData, SnapshotSource},
     env::{file_system, fs::File},
@@ -27,7 +27,7 @@ pub(crate) struct Spools {
 /// The received part of a snapshot.
 pub(crate) struct Spool {
     contents: Contents,
-    arrived: GrowingPrefix,
+    arrived: Prefix,
 }
 
 enum Contents {
@@ -65,7 +65,7 @@ impl Spools {
             let announced = usize::try_from(announced).map_err(|_| io::ErrorKind::OutOfMemory)?;
             Contents::Memory { data: Vec::new(), announced }
         };
-        Ok(Spool { contents, arrived: GrowingPrefix::default() })
+        Ok(Spool { contents, arrived: Prefix::default() })
     }
 }
 
@@ -100,7 +100,7 @@ impl Spool {
 
     /// Returns the size and the checksum of the received data.
     pub(crate) fn arrived(&self) -> Prefix {
-        self.arrived.now()
+        self.arrived
     }
 
     /// Returns the snapshot's data, after all of it was received.
@@ -109,7 +109,7 @@ impl Spool {
             Contents::Memory { data, .. } => Ok(data.into()),
             Contents::File { file, place } => {
                 file.into_inner().map_err(io::IntoInnerError::into_error)?;
-                Ok(SnapshotData::from_source(Spooled { place, whole: self.arrived.now() }))
+                Ok(SnapshotData::from_source(Spooled { place, whole: self.arrived }))
             }
         }
     }
@@ -128,24 +128,24 @@ impl SnapshotSource for Spooled {
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         let file = File::open(&self.place.0)?;
-        Ok(Box::new(Checked { file, read: GrowingPrefix::default(), whole: self.whole }))
+        Ok(Box::new(Checked { file, read: Prefix::default(), whole: self.whole }))
     }
 }
 
 /// Reads a file, and returns an error at its end if the contents have changed since they were written.
 struct Checked {
     file: File,
-    read: GrowingPrefix,
+    read: Prefix,
     whole: Prefix,
 }
 
 impl Read for Checked {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = self.whole.bytes - self.read.bytes();
+        let left = self.whole.bytes - self.read.bytes;
         let count = Read::by_ref(&mut self.file).take(left).read(buffer)?;
         self.read.push(&buffer[..count]);
         let has_ended = count as u64 == left || (count == 0 && !buffer.is_empty());
-        if has_ended && self.read.now() != self.whole {
+        if has_ended && self.read != self.whole {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "an arriving snapshot was damaged on this node's disk",

@@ -102,7 +102,7 @@ impl Shared {
 
     /// Sends a server heartbeat to another server if there is a connection. Otherwise the server heartbeat is dropped,
     /// and the receiver will notice that one is missing.
-    pub(super) fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
+    pub(super) fn send_server_heartbeat(&self, to: NodeId, heartbeat: &ServerHeartbeat) {
         if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
             self.report_lost(peer.enqueue(Queued::heartbeat(heartbeat)));
             peer.send_queued();

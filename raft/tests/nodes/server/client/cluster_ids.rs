@@ -1,8 +1,6 @@
 //! Clients stay with their cluster, and follow only its successors.
 
-use quorate::{
-    Consistency::Sequential, Group, backup, client::Admin, runtime::RefusalReason, typed::CallError,
-};
+use quorate::{Consistency::Sequential, Group, backup, client::Admin, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -135,10 +133,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
     assert_names(&staying.query(count("a")).unwrap_err(), [first.cluster_id(), third.cluster_id()]);
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(2), Ok(2)));
     let error = late.call(add("a")).unwrap_err();
-    assert!(
-        matches!(error, CallError::NotAccepted(refusal) if refusal.reason == RefusalReason::GroupRemoved),
-        "{error}"
-    );
+    assert!(matches!(error, CallError::GroupRemoved), "{error}");
     admin.reports().unwrap();
     assert_eq!([client.cluster_id(), admin.cluster_id()], [Some(third.cluster_id()); 2]);
     third.stop().unwrap();

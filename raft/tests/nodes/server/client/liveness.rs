@@ -172,7 +172,8 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
     assert_eq!(reading.read(|words| words.0.len()).unwrap(), 1);
     assert_eq!(query.wait(PATIENCE).unwrap(), 1);
     backup.wait(PATIENCE).unwrap();
-    assert_eq!(proxies.map(|proxy| proxy.connections()), [1; 3]);
+    // The download has a connection of its own.
+    assert_eq!(proxies.map(|proxy| proxy.connections()), [2, 1, 1]);
 }
 
 /// The server is not among the given ones, so it is asked after the silent one has used up the timeout.

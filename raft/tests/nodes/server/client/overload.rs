@@ -140,30 +140,6 @@ fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
 }
 
 #[test]
-fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
-    let (data, addresses, state) = (tempfile::tempdir().unwrap(), free_addresses::<2>(), Costly::default());
-    let start = |address, budget| {
-        let builder = builder(data.path(), address, |config| config.max_client_bytes = budget);
-        builder.cluster(&addresses).start(Costly::default()).unwrap()
-    };
-    let (near, far) = thread::scope(|scope| {
-        // With a small budget, this one could refuse the reads first.
-        let far = scope.spawn(|| start(&addresses[1], 256 * MIB));
-        (start(&addresses[0], 8 * MIB), far.join().unwrap())
-    });
-    let group = far.group("far").on(&addresses[1..]).timeout(PATIENCE).start(state).unwrap();
-    group.with_timeout(PATIENCE).call(Cost::FREE).unwrap();
-    wait_until("the first server knows the group", || !near.groups().is_empty());
-
-    let mut greedy = burst(&addresses[0], group.id().unwrap(), Load::Query, Cost::bytes(MIB / 8));
-    // If the replies come slowly, the client is found not to read before one of them is refused.
-    let throttles = |action| metric(&near, "quorate_client_throttles", action);
-    wait_until("replies do not fit", || throttles("refused") + throttles("disconnected") > 0);
-    assert!(held(&near) < 9 * MIB);
-    assert!(greedy.receive_load().unwrap());
-}
-
-#[test]
 fn a_client_that_reads_gets_all_its_replies_however_small_the_budget_is() {
     let setup = Setup::new(Costly::default(), |config| config.max_client_bytes = 1);
     let (client, cost) = (&setup.modest, Cost::bytes(40_000));

@@ -143,8 +143,8 @@ fn a_server_without_a_replica_forwards_a_request_unless_it_was_forwarded_already
     orders.unwrap().with_timeout(PATIENCE).call(add("a")).unwrap();
     wait_until("the first server knows the group", || !servers[0].groups().is_empty());
     let mut connection = connect(&addresses[0]);
-    // These are the requests 0 and 13, with a linearizable read of the whole state of group 2.
-    for (kind, expected) in [(0, READ), (13, REFUSED)] {
+    // These are the requests 0 and 12, with a linearizable read of the whole state of group 2.
+    for (kind, expected) in [(0, READ), (12, REFUSED)] {
         connection.write_all(&request(0, &[1, kind, 2, 1, 1, 2, 0, 0])).unwrap();
         assert_eq!(answer(&mut connection).unwrap()[1], expected);
     }

@@ -103,7 +103,7 @@ fn the_answer_of_one_server_does_not_count_for_another() {
     drop(three);
     let to_two = Proxy::new(addresses[1].parse().unwrap()).address.to_string();
     let three = server(data.path(), &addresses[2]).advertise(&to_two).start(Words::default()).unwrap();
-    wait_until("the address is registered", || one.addresses()[2].1 == to_two);
+    wait_until("the address is known", || one.status().addresses.values().any(|address| *address == to_two));
     drop(three);
     let refusal = one.remove("n2").wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("start n3"), "{refusal}");

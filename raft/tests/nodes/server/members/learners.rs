@@ -125,7 +125,7 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let [first, second, third] = &addresses;
     let error = server(data.path(), first).learner().start(Words::default()).unwrap_err();
-    assert!(matches!(error, ServerError::LearnerWithoutCluster));
+    assert!(matches!(error, ServerError::Config(text) if text.contains("a learner cannot create")));
     let voter = server(data.path(), first).start(Words::default()).unwrap().with_timeout(PATIENCE);
     let wait_for = |node| {
         wait_until("the new server has taken the place", || {

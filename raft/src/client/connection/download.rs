@@ -1,0 +1,63 @@
+//! Reads a [download](crate::rpc) from a server. It has a connection of its own, so a slow reader delays no other request.
+
+use std::{
+    io::{self, Read, Write},
+    sync::Arc,
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::{
+    protocol::{self, Reason, Request, Response},
+    transport::tcp::{
+        Reading, ServerConnection, Socket,
+        frame::{self, FrameReader, Kind},
+    },
+};
+
+/// Data that a server sends in chunks. Dropping this cancels the download.
+pub(crate) struct Download {
+    address: String,
+    frames: FrameReader<Reading>,
+    /// The pool has a weak reference, with which it interrupts a read.
+    pub(super) socket: Arc<Socket>,
+    chunk: Bytes,
+    is_complete: bool,
+}
+
+impl Download {
+    /// Sends the request that begins the download. If the server refuses it, the first read fails.
+    pub(super) fn begin(address: &str, connection: ServerConnection, request: &Request) -> io::Result<Self> {
+        let ServerConnection { reading, mut writing, socket, max_request_bytes, .. } = connection;
+        let mut frame = BytesMut::new();
+        frame::put(&mut frame, Kind::Request, &protocol::encode(0, request));
+        writing.write_all(&frame)?;
+        writing.flush()?;
+        let (frames, socket) = (FrameReader::new(reading, max_request_bytes), Arc::new(socket));
+        Ok(Self { address: address.to_owned(), frames, socket, chunk: Bytes::new(), is_complete: false })
+    }
+
+    fn receive(&mut self) -> Result<(), String> {
+        let frame = self.frames.read_next().map_err(|error| error.to_string())?;
+        match protocol::decode(&frame.body).and_then(|(_, response)| response) {
+            _ if frame.kind == Kind::Pong => {}
+            Some(Response::Chunk(bytes)) => self.chunk = bytes,
+            Some(Response::Done) => self.is_complete = true,
+            Some(Response::Failed(reason)) => return Err(reason),
+            Some(Response::Refused { reason: Reason::Busy, .. }) => {
+                return Err("it already serves the maximum number of downloads".to_owned());
+            }
+            _ => return Err("it is starting or stopping".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() && !self.is_complete {
+            self.receive().map_err(|reason| io::Error::other(format!("{}: {reason}", self.address)))?;
+        }
+        Buf::reader(&mut self.chunk).read(buffer)
+    }
+}
