@@ -2,14 +2,16 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
-use super::connection::RpcResult;
-use super::{connection::Router, route::cluster_refusal};
-use crate::typed::CallError;
+use super::{
+    connection::{Router, RpcResult},
+    route::cluster_refusal,
+};
 use crate::{
     env::sync::{Mutex, MutexGuard, unlocked},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Response, batch_len, is_batch_due},
     replica::ReadOptions,
     runtime::{Completion, Outcome, RefusalReason, Ticket},
+    typed::CallError,
 };
 
 /// The result of a read, and an index of the log after which the state contained no command.

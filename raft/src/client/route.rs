@@ -1,18 +1,18 @@
 //! Decides where the requests of a [`Group`](super::Group) go: to the replica in this process, or to other servers.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, OnceLock};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 
 use super::{
-    connection::ConnectionPool,
-    connection::{Preference, Router, Target},
+    connection::{ConnectionPool, Preference, Router, RpcResult, Target},
     queries::QueryQueue,
-    session::Route,
+    session::{OnReplies, Route},
     watermark::ReadWatermark,
 };
-use super::{connection::RpcResult, session::OnReplies};
 use crate::{
     protocol::{Batch, GroupRequest, Reason, Replies, Response},
     replica::{Replica, ReplicaSlot},

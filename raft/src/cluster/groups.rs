@@ -8,7 +8,6 @@ use std::{any::type_name, sync::Arc, time::Duration};
 use slog::error;
 
 use super::{Cluster, PAUSE, RESPONSE_TIMEOUT};
-use crate::protocol::Reason;
 use crate::{
     client::OperationError,
     consensus::{NodeId, StorageError},
@@ -16,8 +15,9 @@ use crate::{
     error::ServerError,
     group::{GroupId, METADATA_NAME},
     metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
+    protocol::Reason,
     replica::{GroupConfig, Replica, ReplicaSlot},
-    runtime::NodeStatus,
+    runtime::{NodeStatus, StopReason},
     typed::State,
 };
 
@@ -187,7 +187,9 @@ impl Cluster {
                 "the replica of {} cannot be restarted, and has {reason}",
                 self.describe(group)
             );
-            if group == GroupId::MAIN {
+            let is_shortage =
+                matches!(&reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
+            if group == GroupId::MAIN && !is_shortage {
                 self.fail(&reason);
             }
             // The reconciler tries again if that may help.

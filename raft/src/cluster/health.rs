@@ -11,11 +11,11 @@ use crate::{
     consensus::NodeId,
     group::{GroupId, METADATA_NAME, server_of},
     health::Kind,
-    protocol::{QuorumReport, Request},
-    runtime::NodeStatus,
+    protocol::{QuorumReport, Reason, Request},
+    runtime::{NodeStatus, RefusalReason},
     task::{block_on, join_all},
+    typed::CallError,
 };
-use crate::{protocol::Reason, runtime::RefusalReason, typed::CallError};
 
 /// A server that is impaired in more groups than this is reported as impaired in all, so that a report stays small.
 const IMPAIRED_GROUPS_MAX: usize = 100;

@@ -44,9 +44,8 @@ pub(crate) use self::{
     repair::{RemotePeers, RepairSource, RepairThread},
     watchdog::WatchdogThreads,
 };
-use crate::client::Connection;
 use crate::{
-    client::{ConnectionPool, OperationError},
+    client::{Connection, ConnectionPool, OperationError},
     consensus::{NodeId, StateRole},
     env::{
         Instant,

@@ -75,8 +75,7 @@ pub fn random_u64() -> u64 {
     }
 }
 
-/// Returns the default file system of this process. Each log needs its own, because the real one reserves file
-/// descriptors for the directories that are locked through it.
+/// Returns the default file system of this process.
 #[must_use]
 pub fn file_system() -> Arc<dyn FileSystem> {
     match simulated() {

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Request};
-use crate::typed::CallError;
 use crate::{
     group::GroupId,
     runtime::{Consistency, RefusalReason},
     sessions::SessionResponse,
     transport::tcp::Role,
+    typed::CallError,
 };
 
 /// A request to a group.

@@ -12,16 +12,13 @@ use crate::{
     consensus::{
         Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
     },
-    data_dir::{Skips, metadata_command, read_metadata},
+    data_dir::{IdentityFile, Skips, Stage, meta_file, metadata_command, read_metadata},
     env::{file_system, fs},
+    error::ServerError,
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::is_checkpoint_marker,
     storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
-};
-use crate::{
-    data_dir::{IdentityFile, Stage, meta_file},
-    error::ServerError,
 };
 
 /// The size of the entries that are read at once, in bytes.

@@ -6,15 +6,13 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::context::NoNetwork;
 use super::{
     Replica,
-    context::{GroupConfig, NodeResources, ReplicaSpec, ServerContext},
+    context::{GroupConfig, NoNetwork, NodeResources, ReplicaSpec, ServerContext},
     failure::ApplyGuard,
     machine::{GroupState, ReplicaMachine},
     state_type::StateType,
 };
-use crate::protocol::Reason;
 use crate::{
     consensus::{Membership, Storage as _, StorageWriter as _},
     env::{
@@ -23,6 +21,7 @@ use crate::{
     },
     error::ServerError,
     group::{GroupId, METADATA_NAME},
+    protocol::Reason,
     runtime::{Node, Part, StartError, StopReason},
     state_machine::StateError,
     storage::OpenError,

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     env::{Instant, net::Event},
     health::{self, raise},
-    protocol::{self, NOTICE_ID, Reason, Request, Response},
+    protocol::{self, NOTICE_ID, Reason, RepairRequest, Request, Response},
     transport::tcp::{
         ClientConnection, Codec, Role, Socket,
         frame::{self, FrameError, Kind},
@@ -93,6 +93,8 @@ pub(super) struct Connection {
     is_pong_due: bool,
     /// Whether the client has sent a request to a group. It need not ask for the routing again on a new connection.
     follows_members: bool,
+    /// Replaces [`WRITE_TIMEOUT`] if the connection is used for a [download](super::downloads).
+    download_timeout: Option<Duration>,
 }
 
 struct Responses {
@@ -139,6 +141,7 @@ impl Connection {
             waited_ticks: 0,
             is_pong_due: false,
             follows_members: false,
+            download_timeout: None,
         }
     }
 
@@ -157,7 +160,8 @@ impl Connection {
     }
 
     /// If the client is slow to send a request or to read its responses, returns how many of the bytes that the
-    /// connection holds it has yet to transfer, and whether it has transferred any lately.
+    /// connection holds it has yet to transfer, and whether it has transferred any lately. Downloads do not count,
+    /// because they are few, and hold one chunk each.
     pub(super) fn lag(&self, now: Instant) -> Option<(usize, bool)> {
         let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
@@ -168,7 +172,8 @@ impl Connection {
             _ => return None,
         };
         let account = &self.requests.account;
-        Some((account.held().saturating_sub(done), is_moving)).filter(|_| account.uses_total())
+        Some((account.held().saturating_sub(done), is_moving))
+            .filter(|_| account.uses_total() && self.download_timeout.is_none())
     }
 
     /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
@@ -200,13 +205,10 @@ impl Connection {
     /// Returns why the connection must be closed, if the client has not done anything for too long.
     pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
         let is_over = |since: Instant, timeout| now - since >= timeout;
-        let write_timeout = match (self.requests.has_download, self.role) {
-            (false, _) => WRITE_TIMEOUT,
-            // For a backup, a server begins its downloads at the same time, and reads them one after the other.
-            (true, Role::Server) => Duration::MAX,
-            (true, Role::Admin | Role::Client) => IDLE_MAX,
-        };
-        if self.stalled_since.is_some_and(|since| is_over(since, write_timeout)) {
+        if self
+            .stalled_since
+            .is_some_and(|since| is_over(since, self.download_timeout.unwrap_or(WRITE_TIMEOUT)))
+        {
             Some("it does not read its responses")
         } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
             Some("it does not finish its request")
@@ -304,6 +306,12 @@ impl Connection {
                 self.report_forbidden(needs, shared);
             }
             return Serving::Ready(refusal);
+        }
+        if let Request::Backup | Request::Repair(RepairRequest::State { .. }) = request {
+            self.download_timeout = Some(IDLE_MAX);
+        } else if let Request::Export(_) = request {
+            // A server that takes a backup begins its downloads at the same time, and reads them one after the other.
+            self.download_timeout = Some(Duration::MAX);
         }
         shared.service.serve(request)
     }

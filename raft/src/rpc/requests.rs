@@ -118,8 +118,7 @@ pub(super) struct Requests {
     unanswered: usize,
     /// How many of these are watches.
     watches: usize,
-    /// Whether the connection is used for a download.
-    pub(super) has_download: bool,
+
     /// The numbers of the tasks that must be polled.
     woken: VecDeque<u64>,
     /// The frames with the responses that are ready, and their charge.
@@ -143,7 +142,7 @@ impl Requests {
             next_number: 0,
             unanswered: 0,
             watches: 0,
-            has_download: false,
+
             woken: VecDeque::new(),
             output: (Vec::new(), account.charge(0)),
             account,
@@ -256,7 +255,7 @@ impl Requests {
             }
             Serving::Chunk(response, next) => {
                 self.put(caller.id, &response);
-                self.has_download = true;
+
                 self.advance(caller, charge, Serving::Waiting(next));
             }
         }

@@ -73,7 +73,7 @@ pub(crate) use self::{
         ticket::{Completion, WakeUp, call},
     },
     thread_role::ThreadRole,
-    validate::free_descriptors,
+    validate::{check_settings, free_descriptors},
 };
 pub use self::{
     driver::snapshots::Export,

@@ -3,7 +3,7 @@
 use slog::{Logger, warn};
 
 use crate::{
-    consensus::{Config, NodeId, Storage as _, StorageWriter, Term},
+    consensus::{Config, NewError, NodeId, Storage as _, StorageWriter, Term},
     env::max_descriptors,
     runtime::{error::StartError, options::Options},
     transport::Transport,
@@ -12,8 +12,8 @@ use crate::{
 /// The maximum size of a message without its entries.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
-/// The number of file descriptors that the process needs besides those of the transport: for the log's files and its
-/// reserve, for snapshots, and for what every process has open.
+/// The number of file descriptors that the process needs besides those of the transport: for the log's files,
+/// for snapshots, and for what every process has open.
 const OTHER_DESCRIPTORS: usize = 64;
 
 /// Makes all checks of this module.
@@ -24,11 +24,18 @@ pub(super) fn validate(
     transport: &impl Transport,
     logger: &Logger,
 ) -> Result<(), StartError> {
-    check_request_timeout(config, options)?;
-    check_message_size(config, transport)?;
+    check_settings(config, options, transport.max_message_bytes())?;
     check_storage_is_not_lost(config.id, storage, transport)?;
     check_descriptors(transport, logger);
     Ok(())
+}
+
+/// Makes the checks that need no storage. The transport carries messages of up to `max_bytes`.
+pub(crate) fn check_settings(config: &Config, options: &Options, max_bytes: usize) -> Result<(), StartError> {
+    options.validate()?;
+    config.validate().map_err(NewError::from)?;
+    check_request_timeout(config, options)?;
+    check_message_size(config, max_bytes)
 }
 
 /// Checks that a request can outlast an election, which begins after up to two election timeouts.
@@ -42,8 +49,7 @@ fn check_request_timeout(config: &Config, options: &Options) -> Result<(), Start
 
 /// Checks that the transport can carry the largest message that the node may send. If it dropped an entry that is too
 /// large, the leader would send that again for ever, and could commit nothing after it.
-fn check_message_size(config: &Config, transport: &impl Transport) -> Result<(), StartError> {
-    let max = transport.max_message_bytes();
+fn check_message_size(config: &Config, max: usize) -> Result<(), StartError> {
     let limits =
         [("max_entry_bytes", config.max_entry_bytes), ("max_message_bytes", config.max_message_bytes)];
     let too_large = limits.into_iter().find(|(_, bytes)| bytes.saturating_add(ENVELOPE_BYTES) > max);
@@ -116,16 +122,16 @@ mod tests {
     #[test]
     fn entries_that_no_message_can_carry_are_refused_at_the_start() {
         let mut config = Config::new(NodeId(1), 1);
-        assert!(check_message_size(&config, &Narrow(TcpOptions::default().max_message_bytes)).is_ok());
+        assert!(check_message_size(&config, TcpOptions::default().max_message_bytes).is_ok());
         config.max_entry_bytes = 50 << 20;
-        let refused = check_message_size(&config, &Narrow(16 << 20)).unwrap_err().to_string();
+        let refused = check_message_size(&config, 16 << 20).unwrap_err().to_string();
         assert!(
             refused.contains("max_entry_bytes is 52428800") && refused.contains("at least 52432896"),
             "{refused}"
         );
         config.max_entry_bytes = 1;
         config.max_message_bytes = 16 << 20;
-        assert!(check_message_size(&config, &Narrow(16 << 20)).is_err());
+        assert!(check_message_size(&config, 16 << 20).is_err());
 
         let storage = MemStorage::with_voters([NodeId(1)]);
         let logger = Logger::root(slog::Discard, slog::o!());

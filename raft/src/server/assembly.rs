@@ -88,16 +88,26 @@ impl Drop for Threads {
     }
 }
 
+/// Releases the port and the log if the start fails, or if code of the user panics in it. The transport and the service refer to each
+/// other, so dropping them is not enough.
+struct UnfinishedStart<'a>(Option<&'a ServerContext>);
+
+impl Drop for UnfinishedStart<'_> {
+    fn drop(&mut self) {
+        let Some(context) = self.0 else { return };
+        context.transport.iter().for_each(TcpTransport::stop);
+        *context.resources.write() = None;
+    }
+}
+
 impl Admitted {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let context = Arc::new(self.open_context()?);
         let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), state));
-        let threads = self.run(&context, &slot).inspect_err(|_| {
-            // The transport and the service refer to each other, so dropping them is not enough.
-            context.transport.iter().for_each(TcpTransport::stop);
-            *context.resources.write() = None;
-        })?;
+        let mut unfinished = UnfinishedStart(Some(&context));
+        let threads = self.run(&context, &slot)?;
+        unfinished.0 = None;
         let cluster = Arc::clone(&threads.cluster);
         let main = Group::local(slot, &cluster.pool, Operations(Arc::clone(&cluster) as _));
         Ok(Server { main, cluster, threads: Mutex::new(threads) })

@@ -8,7 +8,8 @@ use crate::{
     error::ServerError,
     group::GroupId,
     replica::GroupConfig,
-    runtime::ThreadRole,
+    runtime::{ThreadRole, check_settings},
+    transport::Transport,
     typed::State,
 };
 
@@ -99,6 +100,10 @@ impl GroupBuilder {
             let reason = "a closure or a method of a state cannot start a group: return first, and start it afterwards";
             return Err(ServerError::Config(reason.to_owned()));
         }
+        // Otherwise the group would be created, and then wait for this replica.
+        let max_bytes =
+            self.cluster.context.transport.as_ref().map_or(usize::MAX, |it| it.sender().max_message_bytes());
+        check_settings(&self.config.raft, &self.config.node, max_bytes)?;
         let groups = self.cluster.find_or_create(&self.names, &self.on, type_name::<R>(), self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {
             let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;

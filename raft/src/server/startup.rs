@@ -110,6 +110,11 @@ impl Settings {
             Some(address) if is_unspecified(address) => wrong(format!(
                 "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
             )),
+            Some(address)
+                if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) =>
+            {
+                wrong(format!("{address} is not an address with a port: write it as host:port"))
+            }
             Some(address) => Ok(address.clone()),
         }
     }

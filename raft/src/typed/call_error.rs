@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use super::encoding::EncodingError;
-use crate::runtime::{Outcome, RefusalReason};
-use crate::transport::tcp::Role;
 use crate::{
-    runtime::{Refusal, UnknownReason},
+    runtime::{Outcome, Refusal, RefusalReason, UnknownReason},
     sessions::SessionRefusal,
+    transport::tcp::Role,
 };
 
 /// The error of a call or a read.

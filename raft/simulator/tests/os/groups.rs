@@ -175,3 +175,26 @@ fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
         assert!(os.now() - begin >= LEASE, "the lease has ended early");
     });
 }
+
+#[test]
+fn a_group_with_wrong_settings_is_not_created() {
+    with_cluster(|_, _, servers| {
+        let groups = servers[0].run(|server| {
+            let builder = server.group("wrong").configure(|config| config.raft.election_ticks = 0);
+            builder.start(State::default()).unwrap_err();
+            server.groups()
+        });
+        assert!(groups.is_empty());
+    });
+}
+
+#[test]
+fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
+    with_cluster(|_, _, _servers| {
+        client().call(Command::Panic).unwrap_err();
+        sleep(SECOND);
+        let mut rebuild = Admin::builder(ADDRESSES).connect().rebuild(None, ADDRESSES[0], ADDRESSES[1]);
+        let refusal = rebuild.wait(SECOND).unwrap_err().to_string();
+        assert!(refusal.contains("because its state has failed"), "{refusal}");
+    });
+}

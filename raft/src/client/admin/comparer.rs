@@ -9,13 +9,12 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
-use crate::task::join_all;
 use crate::{
     client::connection::ConnectionPool,
     env::{self, Instant},
     group::GroupId,
     protocol::{Comparison, DigestRequest, DigestResponse, ReplicaDigest, Request, Response},
-    task::sleep,
+    task::{join_all, sleep},
     util::backoff::Backoff,
 };
 

@@ -10,10 +10,10 @@ use crate::{
     env::{Instant, sync::Mutex, thread},
     group::GroupId,
     protocol::{AdminRequest, Reason, Request, Response},
-    runtime::Outcome,
+    runtime::{Completion, Outcome},
+    typed::CallError,
     util::backoff::Backoff,
 };
-use crate::{runtime::Completion, typed::CallError};
 
 /// An operation that a server has begun fails if for this time no server that knows a leader has responded. This is
 /// longer than the usual timeout, because a new leader may have to be elected during the operation, and a user who repeats

@@ -8,7 +8,6 @@ use std::{
 use serde::de::DeserializeOwned;
 
 use super::remote::{RemoteAdmin, not_understood};
-use crate::typed::CallError;
 use crate::{
     client::{
         connection::Connection,
@@ -19,6 +18,7 @@ use crate::{
     protocol::{GroupOverview, GroupRequest, Reason, ReplicaReport, Request, Response, ServerReport},
     runtime::{Outcome, Ticket},
     transport::tcp::{HandshakeError, Role},
+    typed::CallError,
 };
 
 /// What [`Admin::reports`](super::Admin::reports) has found out about one server.

@@ -7,12 +7,11 @@ use super::{
     comparer::{Comparer, Contact},
     remote::RemoteAdmin,
 };
-use crate::task::join_all;
 use crate::{
     client::operation::{AdminBackend as _, OperationError},
     group::GroupId,
     protocol::{Comparison, GroupOverview},
-    task::block_on,
+    task::{block_on, join_all},
 };
 
 /// The number of groups that are compared at the same time.

@@ -10,12 +10,12 @@ use super::{
     router::{Preference, Router},
     target::Target,
 };
-use crate::typed::CallError;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
     protocol::{GroupRequest, Reason, Request, Response},
     runtime::{Completion, Outcome, Ticket},
+    typed::CallError,
 };
 
 /// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups first.

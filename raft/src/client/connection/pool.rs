@@ -18,8 +18,6 @@ use super::{
     download::Download,
     stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
-use crate::transport::tcp::{ServerConnection, Socket};
-use crate::typed::CallError;
 use crate::{
     consensus::NodeId,
     env::{
@@ -31,8 +29,9 @@ use crate::{
     task::timeout,
     transport::{
         TcpOptions,
-        tcp::{DialError, HandshakeError},
+        tcp::{DialError, HandshakeError, ServerConnection, Socket},
     },
+    typed::CallError,
 };
 
 /// A write fails if the server accepts no byte for this time, although it sends pongs.

@@ -20,20 +20,19 @@
 
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
-use super::stream::RpcResult;
 use super::{
     pool::{Connection, ConnectionPool},
     router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
-    stream::{CHECK_INTERVAL, OnResponse},
+    stream::{CHECK_INTERVAL, OnResponse, RpcResult},
     target::{Lookup, Target},
 };
-use crate::typed::CallError;
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     protocol::{GroupRequest, Request, Response, Routing},
     runtime::{Completion, Outcome, Ticket},
     task::wake_after,
+    typed::CallError,
 };
 
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.

@@ -6,17 +6,16 @@ use std::{
     time::Duration,
 };
 
-use super::stream::RpcResult;
 use super::{
     last_errors::LastErrors,
     pool::Connection,
-    stream::{CHECK_INTERVAL, OnResponse},
+    stream::{CHECK_INTERVAL, OnResponse, RpcResult},
 };
-use crate::typed::CallError;
 use crate::{
     env::Instant,
     protocol::{GroupRequest, Read, Reason, Request, Response},
     runtime::Completion,
+    typed::CallError,
 };
 
 /// If a client cannot reach the leader, it sends commands to another follower after this time without a response.

@@ -15,7 +15,6 @@ use std::{
 use bytes::BytesMut;
 
 use super::cluster_pin::ClusterPin;
-use crate::typed::CallError;
 use crate::{
     consensus::LogIndex,
     env::{
@@ -31,6 +30,7 @@ use crate::{
         Reading, ServerConnection, Socket, Writing,
         frame::{self, FrameReader, Kind},
     },
+    typed::CallError,
 };
 
 /// The interval at which a client checks a server that owes responses. Silence is counted in checks and not in time, so

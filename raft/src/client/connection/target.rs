@@ -9,11 +9,11 @@
 use std::sync::Arc;
 
 use super::stream::RpcResult;
-use crate::typed::CallError;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
     protocol::{Reason, Response},
+    typed::CallError,
 };
 
 /// The name of a group, and what is known about its id.

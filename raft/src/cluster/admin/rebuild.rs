@@ -13,12 +13,12 @@ use slog::info;
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    client::{Obstacle, OperationError, refused},
+    client::{Obstacle, OperationError, refused, report_in},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
-    protocol::{AdminRequest, Request, Response},
+    protocol::{AdminRequest, GroupRequest, ReplicaReport, Request, Response},
     replica::Replica,
     runtime::{Export, Outcome},
     task::{block_on, join_all, timeout},
@@ -101,6 +101,12 @@ impl Cluster {
         let membership = replica.node.status().core.membership;
         if !membership.members().any(|node| server_of(node) == from) {
             return Err(format!("{from} has no replica of the group, so choose another server"));
+        }
+        let report = block_on(self.call(from, &GroupRequest::Report.to(replica.group), PROBE_TIMEOUT));
+        if report.and_then(|report| report_in::<ReplicaReport>(report).ok()?.failure).is_some() {
+            return Err(format!(
+                "{from} gives no copy, because its state has failed: choose a server whose state is right"
+            ));
         }
         let probe = |node| async move { self.is_running(replica.group, node).await.then_some(node) };
         let others = membership.members().filter(|node| *node != replica.id());

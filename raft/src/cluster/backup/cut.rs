@@ -9,21 +9,20 @@
 //! Memory" (JACM 1993). The argument needs neither clocks nor the pause. So a server that is cut off, or whose pause has ended
 //! early, can only cause another attempt.
 
-use std::io::Read;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::Read,
     time::Duration,
 };
 
 use super::exports::{Exports, PAUSE_MAX};
-use crate::task::{block_on, join_all};
 use crate::{
     client::Download,
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
     group::{GroupId, server_of},
     protocol::{Reason, Request, Response},
-    task::timeout,
+    task::{block_on, join_all, timeout},
 };
 
 /// The server from which each group is copied.

@@ -6,7 +6,6 @@ use std::{
 };
 
 use super::TIMEOUT;
-use crate::task::block_on;
 use crate::{
     backup::{BackupWriter, GroupSummary},
     cluster::{Cluster, RESPONSE_TIMEOUT},
@@ -14,7 +13,7 @@ use crate::{
     group::GroupId,
     protocol::Reason,
     runtime::{Export, Outcome},
-    task::{sleep, until},
+    task::{block_on, sleep, until},
 };
 
 /// The longest time for which a backup holds commands back.

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Reconciler, pause, tick};
-use crate::{client::report_in, task::join_all, util::backoff::Backoff};
 use crate::{
+    client::report_in,
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::NodeId,
     data_dir::Method,
@@ -13,7 +13,8 @@ use crate::{
     protocol::{GroupRequest, ReplicaReport},
     replica::Replica,
     runtime::Failure,
-    task::timeout,
+    task::{join_all, timeout},
+    util::backoff::Backoff,
 };
 
 /// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.

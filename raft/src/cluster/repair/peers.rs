@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use crate::task::join_all;
 use crate::{
     client::{Connection, ConnectionPool},
     cluster::{PROBE_TIMEOUT, state_copy},
@@ -18,7 +17,7 @@ use crate::{
     repair::{Peers, Summaries},
     replica::ServerContext,
     runtime::Export,
-    task::block_on,
+    task::{block_on, join_all},
     wire,
 };
 

@@ -18,7 +18,6 @@ pub(crate) mod writes;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use self::snapshots::{compaction::Compaction, streaming::StreamedSnapshots};
 use self::{
     contacts::Contacts,
     context::Context,
@@ -28,7 +27,11 @@ use self::{
     membership::MembershipChanges,
     proposals::Proposals,
     reads::Reads,
-    snapshots::{Snapshots, streaming::StreamingStorage},
+    snapshots::{
+        Snapshots,
+        compaction::Compaction,
+        streaming::{StreamedSnapshots, StreamingStorage},
+    },
     transfers::{HandOver, Transfers},
     writes::Writes,
 };
@@ -132,7 +135,7 @@ impl Driver {
     pub(super) fn check_timeouts(&mut self) {
         let (raw, context) = (&mut self.raw, &mut self.context);
         self.proposals.on_tick(context);
-        self.reads.on_tick(raw, context.now());
+        self.reads.on_tick(raw, &self.dispatch, context.now());
         self.membership.on_tick(context.now());
         self.snapshots.on_tick();
         context.check_conditions(raw, &self.contacts);

@@ -151,12 +151,15 @@ impl Reads {
         }
     }
 
-    /// Refuses the reads whose deadline has passed. A read whose entries are committed only waits for the state machine, like those
-    /// that the applier has. It is not refused, because the next attempt would have to wait for even more entries.
-    pub(super) fn on_tick(&mut self, raw: &RawNode, now: u64) {
+    /// Refuses the reads whose deadline has passed. The time in which the applier works on the committed entries that a read waits
+    /// for does not count, because another attempt would have to wait for as many.
+    pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, now: u64) {
         let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
         self.stages.retain(|stage, reads| {
-            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now && *stage > committed) {
+            if *stage <= committed && dispatch.applied < dispatch.last.index {
+                reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
+            }
+            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
                 self.waiting -= read.waiter.count();
                 read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
             }

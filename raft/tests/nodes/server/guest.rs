@@ -14,14 +14,15 @@ use std::{
     time::Duration,
 };
 
-use quorate::server::ServerError;
 use quorate::{
-    Client, Group, Server,
+    Client, Group, Replicated, Server,
     runtime::{RefusalReason, StopReason},
+    server::ServerError,
     transport::tcp::Secret,
     typed::CallError,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Deserialize, Serialize};
 
 use super::{Command, PATIENCE, Words, add, client, cluster, free_addresses, server_in, wait_until};
 
@@ -218,4 +219,31 @@ fn no_thread_and_no_descriptor_stays_when_everything_is_dropped() {
         }
         assert_eq!(threads_and_descriptors(), before);
     });
+}
+
+/// A state whose replica cannot start, if it is told so.
+#[derive(Serialize, Deserialize)]
+struct Brittle(bool);
+
+impl Clone for Brittle {
+    fn clone(&self) -> Self {
+        if self.0 { panic::resume_unwind(Box::new("a bug")) } else { Self(false) }
+    }
+}
+
+impl Replicated for Brittle {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+}
+
+#[test]
+fn the_port_and_the_directory_are_free_after_a_start_that_has_panicked_or_failed() {
+    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
+    let start = |state| server_in(data.path(), &address).start(state);
+    assert!(panic::catch_unwind(|| start(Brittle(true))).is_err());
+    let error = server_in(data.path(), &address).advertise("localhost").start(Brittle(false)).unwrap_err();
+    assert!(error.to_string().contains("write it as host:port"), "{error}");
+    start(Brittle(false)).unwrap();
 }

@@ -8,7 +8,6 @@ use std::{
 };
 
 use super::messages;
-use crate::util::resource_errors::lacks_descriptor;
 use crate::{
     env::{
         net::{TcpListener, TcpStream},
@@ -16,6 +15,7 @@ use crate::{
     },
     health::{Kind, raise},
     transport::tcp::{deadline::Deadline, sockets::Socket, state::Shared, statistics::add},
+    util::resource_errors::lacks_descriptor,
 };
 
 /// How long to wait for the connection that wakes the listening thread.

@@ -13,7 +13,6 @@ use slog::debug;
 
 use super::snapshots;
 
-use crate::util::codec;
 use crate::{
     consensus::{Envelope, NodeId},
     group::GroupId,
@@ -30,6 +29,7 @@ use crate::{
         state::Shared,
         statistics::add,
     },
+    util::codec,
     wire::{self, WireError},
 };
 

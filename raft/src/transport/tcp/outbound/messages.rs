@@ -12,9 +12,8 @@ use std::{
 
 use slog::{debug, info};
 
-use crate::env::Instant;
 use crate::{
-    env::thread,
+    env::{Instant, thread},
     group::GroupId,
     transport::tcp::{
         deadline::Deadline,

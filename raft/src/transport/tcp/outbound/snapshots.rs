@@ -18,10 +18,10 @@ use std::{
 use bytes::{BufMut, BytesMut};
 use slog::{debug, info};
 
-use crate::env::Instant;
 use crate::{
     consensus::{Message, SnapshotStatus},
     env::{
+        Instant,
         channel::{RecvTimeoutError, bounded},
         sync::Mutex,
         thread,
