@@ -35,7 +35,7 @@ const CONNECTION_BYTES_MAX: usize = 16 << 20;
 /// A reply of up to this size is not charged, because the window limits the number of replies.
 const SMALL_REPLY_BYTES: usize = 256;
 
-/// The window for reads, and that for the checks of watches.
+/// The widest window for reads.
 const READS_MAX: usize = 256;
 
 /// A lane that was not used for this number of ticks (10 s) is forgotten, and no longer narrows the lanes of others.
@@ -49,6 +49,8 @@ pub(crate) struct AdmissionControl {
     max_bytes: usize,
     /// The window for commands.
     max_commands: usize,
+    /// The window for reads, and that for the checks of watches.
+    max_reads: usize,
     bytes: Arc<AtomicUsize>,
     /// The number of commands or reads in flight, of all lanes with this id. Each of these lanes has a reference.
     in_flight: Mutex<BTreeMap<LaneId, Weak<AtomicUsize>>>,
@@ -137,10 +139,24 @@ pub(crate) struct Permit {
 
 impl AdmissionControl {
     /// The arguments are the options of [`ServerConfig`](crate::server::ServerConfig) with these names.
-    pub(crate) fn new(max_client_bytes: usize, max_client_commands: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        max_client_bytes: usize,
+        max_client_commands: usize,
+        max_pending_requests: usize,
+    ) -> Arc<Self> {
         let (bytes, in_flight, throttles, forbidden) = Default::default();
-        let max_commands = max_client_commands.max(1);
-        Arc::new(Self { max_bytes: max_client_bytes, max_commands, bytes, in_flight, throttles, forbidden })
+        // If the windows could fill the queues of a node, it would refuse the requests of modest clients.
+        let max_commands = max_client_commands.min(max_pending_requests / 2).max(1);
+        let max_reads = READS_MAX.min(max_pending_requests / 4).max(1);
+        Arc::new(Self {
+            max_bytes: max_client_bytes,
+            max_commands,
+            max_reads,
+            bytes,
+            in_flight,
+            throttles,
+            forbidden,
+        })
     }
 
     /// Returns the account for the bytes of a new connection.
@@ -299,7 +315,7 @@ impl<T> Lanes<T> {
             RequestKind::Lookup => return own < 64,
             RequestKind::ForwardedWatch => return own < 4_096,
             RequestKind::Command => self.control.max_commands,
-            RequestKind::Read | RequestKind::Watch => READS_MAX,
+            RequestKind::Read | RequestKind::Watch => self.control.max_reads,
         };
         let is_alone = || self.control.lanes_to(group) == self.lanes.range(lanes_of(group)).count();
         own == 0
@@ -379,7 +395,7 @@ mod tests {
 
     #[test]
     fn the_window_of_a_lane_is_narrow_only_while_another_connection_uses_the_group() {
-        let control = AdmissionControl::new(0, 64);
+        let control = AdmissionControl::new(0, 64, usize::MAX);
         let [mut greedy, mut modest] = [(); 2].map(|()| Lanes::new(Arc::clone(&control)));
         let permits = send(&mut greedy, 100);
         assert_eq!((permits.len(), send(&mut modest, 2).len()), (16, 1));
@@ -391,14 +407,14 @@ mod tests {
 
     #[test]
     fn the_commands_of_connections_that_were_closed_keep_their_places_in_the_window() {
-        let control = AdmissionControl::new(0, 64);
+        let control = AdmissionControl::new(0, 64, usize::MAX);
         let permits = [(); 5].map(|()| send(&mut Lanes::new(Arc::clone(&control)), 100));
         assert_eq!(permits.each_ref().map(Vec::len), [16, 1, 1, 1, 1]);
     }
 
     #[test]
     fn requests_leave_half_of_the_limit_for_replies_and_small_ones_always_pass() {
-        let control = AdmissionControl::new(2 << 20, 1);
+        let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
         let (greedy, modest) = (control.account(), control.account());
         let charges: Vec<_> = std::iter::from_fn(|| control.admit(&greedy, 100 << 10)).collect();
         assert_eq!(charges.len(), 11);

@@ -218,7 +218,11 @@ impl Admitted {
     fn run(self, context: &Arc<ServerContext>, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
         let (config, pool) = (&self.settings.config, self.pool(context));
         let service = Arc::new(RpcService::new(context, &pool, config.tcp.max_message_bytes));
-        let control = AdmissionControl::new(config.max_client_bytes, config.max_client_commands);
+        let control = AdmissionControl::new(
+            config.max_client_bytes,
+            config.max_client_commands,
+            config.node.max_pending_requests,
+        );
         let rpc = context.transport.as_ref().map(|transport| {
             let free = || free_descriptors(&transport.sender()).clamp(16, CLIENTS_MAX);
             let (clients, bytes) = (config.max_clients.unwrap_or_else(free), config.tcp.max_message_bytes);

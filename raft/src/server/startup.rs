@@ -74,7 +74,7 @@ impl Settings {
         let port = port.map_err(|error| listen_error(listen, error))?;
         let rpc = RpcServer::start(
             Arc::new(service),
-            AdmissionControl::new(self.config.max_client_bytes, self.config.max_client_commands),
+            AdmissionControl::new(self.config.max_client_bytes, self.config.max_client_commands, usize::MAX),
             CONNECTIONS_MAX,
             self.config.tcp.max_message_bytes,
             &Conditions::new(self.logger.clone()),

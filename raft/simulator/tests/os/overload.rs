@@ -49,14 +49,18 @@ impl Replicated for Slow {
 }
 
 /// A modest client is `idle` for a while. Then each of the `greedy` ones sends `cheap` requests, and 1,024 that take 20 ms each. Returns for
-/// how many of those each of the next ten requests of the modest client waits, including the one that is running.
-fn waits(seed: u64, load: Load, idle: Duration, greedy: usize, cheap: usize) -> [usize; 10] {
-    let outcome = os::run(Config::new(seed), |os| {
+/// how many of those each of the next ten requests of the modest client waits, including the one that is running. `max_pending` is the size of the node's queues.
+fn waits(max_pending: usize, load: Load, idle: Duration, greedy: usize, cheap: usize) -> [usize; 10] {
+    let outcome = os::run(Config::new(1), |os| {
         let state = Slow::default();
         let runs = Arc::clone(&state.runs);
-        machine(&os, 1).start_process("server").spawn("main", || {
-            let builder = Server::open("/data").listen(ADDRESSES[0]).insecure().logger(discard());
-            builder.configure(|config| config.disk.segment_bytes = 64 << 10).start(state).unwrap().wait()
+        machine(&os, 1).start_process("server").spawn("main", move || {
+            let builder = open("/data", ADDRESSES[0]);
+            builder
+                .configure(|config| config.node.max_pending_requests = max_pending)
+                .start(state)
+                .unwrap()
+                .wait()
         });
         let modest = Client::<Slow>::builder([ADDRESSES[0]]).timeout(60 * SECOND).connect();
         modest.call(0).unwrap();
@@ -84,12 +88,13 @@ fn waits(seed: u64, load: Load, idle: Duration, greedy: usize, cheap: usize) -> 
     outcome.result.unwrap()
 }
 
-/// One greedy connection has a quarter of the window. Many have the whole window, and one request each.
+/// One greedy connection has a quarter of the window. Many have the whole window, and one request each. The windows are
+/// smaller than the queues of the node.
 #[test]
 fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
     for load in [Load::Query, Load::Watch, Load::Command] {
-        for (greedy, limit) in [(1, 64), (8, 256 + 8)] {
-            let waits = waits(1, load, Duration::ZERO, greedy, 0);
+        for (max_pending, greedy, limit) in [(16_384, 1, 64), (16_384, 8, 256 + 8), (100, 8, 50 + 8)] {
+            let waits = waits(max_pending, load, Duration::ZERO, greedy, 0);
             assert!(waits.iter().all(|wait| *wait <= limit), "{load:?}, {greedy} connections: {waits:?}");
         }
     }
@@ -99,7 +104,7 @@ fn h13_a_modest_client_does_not_wait_behind_the_queue_of_a_greedy_one() {
 #[test]
 fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
     for (idle, limit) in [(Duration::ZERO, 64), (15 * SECOND, 256)] {
-        let waits = waits(1, Load::Command, idle, 1, 1_000);
+        let waits = waits(16_384, Load::Command, idle, 1, 1_000);
         assert!(waits.iter().all(|wait| *wait <= limit), "idle for {idle:?}: {waits:?}");
     }
 }

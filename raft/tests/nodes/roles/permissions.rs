@@ -129,7 +129,7 @@ impl Caller {
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
         self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 18, 1, 0, 0], step].concat());
+        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 16, 1, 0, 0], step].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
             self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 1], request].concat());
             self.try_all(READS, at_least, |read| [&[1, outer, 1, 1, 1], read].concat());

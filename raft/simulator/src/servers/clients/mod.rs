@@ -53,7 +53,7 @@ const POLL: Duration = Duration::from_millis(100);
 const HEALTH_CHECK: Duration = Duration::from_millis(100);
 
 /// More commands than a client keeps in flight.
-const BURST: usize = 1_100;
+pub(super) const BURST: usize = 1_100;
 
 /// Returns the programs of all clients of a plan, with their numbers.
 pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgram)> {

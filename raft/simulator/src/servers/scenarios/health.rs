@@ -13,8 +13,15 @@ use crate::{
     counts::Count,
     plan::{AdminOp, Fault, Impairment, PowerLoss, Target, Via},
     servers::{
-        Step, api::Request, clients::OneShot, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
-        load, program::Status, require, workload,
+        Step,
+        api::Request,
+        clients::{BURST, OneShot},
+        cluster::ServerCluster,
+        injector::UNTIL_ENDED,
+        ledger::Command,
+        load,
+        program::Status,
+        require, workload,
     },
     violation::Violation,
 };
@@ -163,10 +170,16 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
     // The last faults may have left connections behind that have yet to time out.
     cluster.run_for(DETECTION / 2)?;
     cluster.heal()?;
+    let abandoned = cluster.context.lock().abandoned_commands;
     await_health(cluster)?;
     for _ in 0..QUESTIONS {
         cluster.run_for(INTERVAL)?;
-        let health = health(cluster)?;
+        let mut health = health(cluster)?;
+        if (cluster.context.lock().abandoned_commands - abandoned) as usize >= BURST {
+            health.problems.retain(|problem| {
+                !problem.contains("is overloaded") && !problem.contains("clients ask for more")
+            });
+        }
         let voters = |status: Arc<Status>| {
             status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
         };
