@@ -112,7 +112,11 @@ impl Caller {
         for (number, (name, needs)) in (0..).zip(variants.iter().chain(&[("a new variant", NOBODY)])) {
             let variant = |zeros| [vec![number], vec![0; zeros]].concat();
             (0..12).for_each(|zeros| connection.send(0, &request(&variant(zeros))).unwrap());
-            let verdicts = (0..12).map(|_| connection.receive().unwrap().1);
+            // A download has chunks before its last response.
+            let is_chunk = |verdict: &Verdict| matches!(verdict, Verdict::Served(response) if response.starts_with("Chunk"));
+            let verdicts = std::iter::repeat_with(|| connection.receive().unwrap().1)
+                .filter(|it| !is_chunk(it))
+                .take(12);
             let verdicts: Vec<_> = verdicts.filter(|verdict| *verdict != Verdict::NotUnderstood).collect();
             let is_right = |verdict: &Verdict| match needs.map(|needs| needs.max(at_least)) {
                 Some(needs) if *role < needs => *verdict == Verdict::Forbidden(needs),
