@@ -7,7 +7,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
-
 mod clients;
 mod connections;
 mod env;
