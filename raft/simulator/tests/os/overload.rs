@@ -120,6 +120,7 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
                     config.disk.segment_bytes = 64 << 10;
                     // Most of the backlog is not even passed to the applier.
                     (config.raft.max_applying_bytes, config.node.request_timeout) = (100, Some(2 * SECOND));
+                    config.raft.overrides.max_committed_bytes_per_ready = 100;
                 })
                 .start(Slow::default())
                 .unwrap()

@@ -156,7 +156,9 @@ impl Reads {
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, now: u64) {
         let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
         self.stages.retain(|stage, reads| {
-            if *stage <= committed && dispatch.applied < dispatch.last.index {
+            // The core returns a read index only together with the entries up to there.
+            let awaits_entries = matches!(stage, Stage::Asked(_)) || *stage <= committed;
+            if awaits_entries && dispatch.applied < dispatch.last.index {
                 reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
             }
             for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
