@@ -221,7 +221,7 @@ fn no_thread_and_no_descriptor_stays_when_everything_is_dropped() {
     });
 }
 
-/// A state whose replica cannot start, if it is told so.
+/// A state whose `clone` panics if it contains `true`. A replica clones its initial state when it starts.
 #[derive(Serialize, Deserialize)]
 struct Brittle(bool);
 
