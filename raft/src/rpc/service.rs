@@ -197,8 +197,9 @@ async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Re
 }
 
 async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
-    // Without a leader, the refresh would wait for one, while another server may know it.
-    if cluster.metadata_replica.node.status().core.leader.is_none() || !cluster.refresh().await {
+    // The caller must not wait here for a leader, because another server may know one.
+    let has_leader = cluster.metadata_replica.node.status().core.leader.is_some();
+    if !has_leader || timeout(LOOKUP_TIMEOUT, cluster.refresh()).await != Some(true) {
         return Response::refused(Reason::NoLeader);
     }
     cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)

@@ -8,7 +8,10 @@ use quorate::{
     client::{Admin, Client},
     logging::discard,
 };
-use quorate_simulator::os::{self, Config, Machine, Os, Process, sleep};
+use quorate_simulator::{
+    disk::{Fault, Operation},
+    os::{self, Config, Machine, Os, Process, sleep},
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{SECOND, cluster::ADDRESSES, machine};
@@ -196,5 +199,36 @@ fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
         let mut rebuild = Admin::builder(ADDRESSES).connect().rebuild(None, ADDRESSES[0], ADDRESSES[1]);
         let refusal = rebuild.wait(SECOND).unwrap_err().to_string();
         assert!(refusal.contains("because its state has failed"), "{refusal}");
+    });
+}
+
+/// The last server may still believe that it leads the metadata, and then finds no majority for the lookup.
+#[test]
+fn an_operator_is_told_that_there_is_no_leader_right_after_the_majority_was_lost() {
+    for last in 0..3 {
+        with_cluster(|_, _, mut servers| {
+            let _last = servers.remove(last);
+            servers.iter().for_each(|server| server.0.kill());
+            let mut transfer = Admin::builder([ADDRESSES[last]]).connect().transfer(ADDRESSES[last]);
+            let error = transfer.wait(60 * SECOND).unwrap_err().to_string();
+            assert!(error.contains(&format!("{}: it knows no leader", ADDRESSES[last])), "{error}");
+        });
+    }
+}
+
+/// A rebuild restarts the replica, which opens its new snapshot.
+#[test]
+fn a_restart_that_lacks_a_file_descriptor_is_repeated() {
+    with_cluster(|_, machines, servers| {
+        let admin = Admin::builder(ADDRESSES).connect();
+        for _ in 0..20 {
+            machines[0].disk().fail_some(Operation::Open, Fault::NoDescriptors, 3);
+            let _may_fail = admin.rebuild(None, ADDRESSES[0], ADDRESSES[1]).wait(60 * SECOND);
+            machines[0].disk().stop_failing();
+            sleep(SECOND);
+            let replicas = admin.reports().unwrap().remove(0).report.unwrap();
+            assert_ne!(replicas.role, "stopped");
+            servers[0].run(|server| server.call(Command::Version)).unwrap();
+        }
     });
 }
