@@ -77,7 +77,8 @@ pub struct ServerConfig {
     pub max_client_bytes: usize,
     /// The maximum number of commands that this server has passed from clients to a group, and that are not applied yet. One
     /// connection gets a quarter of this while others use the group, and may always have one request. Default: 256. 0 means 1,
-    /// and more than half of [`Options::max_pending_requests`] means that half.
+    /// and more than half of [`Options::max_pending_requests`] means that half. That is the setting of the main group. A named group
+    /// with a smaller one may refuse the requests of all clients as busy while some of them are greedy.
     ///
     /// If this is too small, a busy client is slow: the group commits at most this many of its commands at a time. If it is
     /// too large, a burst of expensive commands [delays the other clients](crate::guide::limits#expensive-commands) for long.

@@ -234,3 +234,27 @@ fn a_download_waits_for_a_server_that_reads_it_late() {
     });
     assert_eq!(outcome.result, Ok(()));
 }
+
+/// A server without a replica could only forward the command to the same leader.
+#[test]
+fn a_slow_command_is_not_sent_again_while_its_leader_is_alive() {
+    let outcome = os::run(Config::new(1), |os| {
+        let starts = [1, 2].map(|number| {
+            machine(&os, number).start_process("server").spawn("main", move || {
+                let builder = open("/data", ADDRESSES[usize::from(number) - 1]);
+                let server = builder.cluster(ADDRESSES[..2].iter().copied()).start(()).unwrap();
+                (server.group("far").on([ADDRESSES[1]]).start(Slow::default()).unwrap(), server)
+            })
+        });
+        let [_near, (group, _far)] = starts.map(|start| start.join().unwrap());
+        let client = Client::<()>::builder([ADDRESSES[0]]).timeout(60 * SECOND).connect();
+        let far = client.group::<Slow>("far");
+        far.call(0).unwrap();
+        sleep(SECOND);
+        let last_index = || group.status().unwrap().core.last_index.0;
+        let before = last_index();
+        far.call(8_000).unwrap();
+        last_index() - before
+    });
+    assert_eq!(outcome.result, Ok(1));
+}

@@ -23,6 +23,8 @@ enum Event {
     SessionEnded,
     /// The command is refused for a reason that only an operator can remove.
     DiskFull,
+    /// All servers belong to another cluster now.
+    OtherCluster,
     /// The leader is unknown.
     NoLeader,
     /// Nothing is wrong.
@@ -57,6 +59,7 @@ impl Remote {
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
             (Event::Unreachable, _) => return Err(CallError::unreachable()),
+            (Event::OtherCluster, _) => return Err(other_cluster(false)),
             (Event::NoLeader, _) => return Err(refused(RefusalReason::NoLeader)),
             (Event::DiskFull, _) => return Err(refused(RefusalReason::StorageFull)),
             (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
@@ -107,7 +110,7 @@ impl Route for Remote {
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
-        error.refusal_reason().is_none_or(RefusalReason::is_retryable)
+        *error != other_cluster(false) && error.refusal_reason().is_none_or(RefusalReason::is_retryable)
     }
 }
 
@@ -146,6 +149,10 @@ const UNDECIDED: CallError = CallError::Unknown(UnknownReason::Undecided);
 
 fn refused(reason: RefusalReason) -> CallError {
     Refusal { reason, leader: None }.into()
+}
+
+const fn other_cluster(was_sent: bool) -> CallError {
+    CallError::OtherCluster { expected: 1, found: 2, was_sent }
 }
 
 /// Runs a client that opens its session with the command "one" while `events` happen, and then sends "two".
@@ -188,6 +195,15 @@ fn a_command_takes_effect_once_whatever_happens_to_connections_and_sessions() {
             }
         }
     });
+}
+
+#[test]
+fn a_command_that_meets_another_cluster_tells_whether_its_own_may_have_applied_it() {
+    for (before, was_sent) in [(Event::Unreachable, false), (Event::AnswerLost, true)] {
+        let (remote, session) = open(1_024);
+        remote.events.lock().extend([before, Event::OtherCluster]);
+        assert_eq!(call(&session, "one"), Err(other_cluster(was_sent)));
+    }
 }
 
 #[test]
