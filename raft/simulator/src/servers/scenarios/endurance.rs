@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use quorate::{runtime::RefusalReason, typed::CallError};
+use quorate::{
+    runtime::{RefusalReason, UnknownReason},
+    typed::CallError,
+};
 
 use super::slowness::store;
 use crate::{
@@ -10,7 +13,7 @@ use crate::{
     plan::{Direction, Fault, PowerLoss, Target, for_catching_up},
     servers::{
         Step,
-        api::Request,
+        api::{Request, session_limits},
         clients::{Caller, OneShot},
         cluster::ServerCluster,
         injector::UNTIL_ENDED,
@@ -46,8 +49,8 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
     cluster.hosts.disturb();
     // Its commands fill the room that a full disk had left in its files.
     let program = cluster.clients.start_one_shot(0, cluster.hosts.members_except(at), |caller| {
-        (0..10).try_for_each(|_| until_accepted(|| pad(caller, 4_000)))?;
-        until_accepted(|| caller.append())
+        (0..10).try_for_each(|_| until_accepted(caller, || pad(caller, 4_000)))?;
+        until_accepted(caller, || caller.append())
     });
     cluster.await_one_shot(program, &format!("a client during {fault:?} on m{}", at + 1))?;
     cluster.hosts.end_network_faults();
@@ -92,12 +95,15 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
 }
 
 /// Repeats a command that a leader with a full disk refuses, until it has made way for another one.
-fn until_accepted<T>(send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
+fn until_accepted<T>(caller: &Caller, send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     loop {
         match send() {
             Err(CallError::NotAccepted(refusal)) if refusal.reason == RefusalReason::StorageFull => {
                 os::sleep(PAUSE);
             }
+            // While the command waited, the burst of another client may have evicted its session.
+            Err(CallError::Unknown(UnknownReason::Undecided))
+                if session_limits(&caller.context.plan).is_some() => {}
             result => return result,
         }
     }

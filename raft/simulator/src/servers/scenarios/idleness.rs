@@ -41,6 +41,11 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
 /// Checks a lease in `group`. Then checks how much time the main group loses with its leader.
 pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
+    if !cluster.context.plan.nodes.pre_vote {
+        // A server that was cut off deposes the leader when it is connected again, and the log's time stands still meanwhile.
+        cluster.run_for(DETECTION)?;
+        cluster.heal()?;
+    }
     let first = cluster.run_one_shot(0, "a command", Caller::append)?;
     if cluster.context.wanted_groups().contains(&group) {
         cluster.run_one_shot(group, "a lease", Caller::check_long_lease)?;
