@@ -152,11 +152,11 @@ impl OnDiskStateMachine for Ledger {
         let mut digest = Digest::default();
         for row in view.open_table(POSTINGS)?.iter()? {
             let (number, posting) = row?;
-            digest += Digest::ordered(&(number.value(), posting.value()))?;
+            digest += Digest::of(&(number.value(), posting.value()))?;
         }
         for row in view.open_table(BALANCES)?.iter()? {
             let (account, balance) = row?;
-            digest += Digest::ordered(&(account.value(), balance.value()))?;
+            digest += Digest::of(&(account.value(), balance.value()))?;
         }
         Ok(Some(digest))
     }

@@ -162,7 +162,7 @@ impl OnDiskStateMachine for Database {
         )?;
         for object in schema.query_map([], |row| <(String, Option<String>, bool)>::try_from(row))? {
             let (name, sql, is_table) = object?;
-            digest += Digest::ordered(&(&name, sql))?;
+            digest += Digest::of(&(&name, sql))?;
             if is_table {
                 let select = |columns| {
                     connection.prepare(&format!("SELECT {columns} FROM \"{}\"", name.replace('"', "\"\"")))
@@ -171,7 +171,7 @@ impl OnDiskStateMachine for Database {
                 let (columns, mut rows) = (statement.column_count(), statement.query([])?);
                 while let Some(row) = rows.next()? {
                     let row = (0..columns).map(|column| row.get_ref(column).map(Value::from));
-                    digest += Digest::ordered(&(&name, row.collect::<Result<Vec<_>, _>>()?))?;
+                    digest += Digest::of(&(&name, row.collect::<Result<Vec<_>, _>>()?))?;
                 }
             }
         }

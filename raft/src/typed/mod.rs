@@ -78,7 +78,8 @@
 //! | the state | Snapshots and backups fail, so the log is kept and grows. The logger warns, and [`Counters::snapshots_failed`](crate::runtime::Counters::snapshots_failed) counts the failures. Change the value with a command, or correct the type and restart |
 //!
 //! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, that an
-//! untagged enum inside the value has two variants with the same fields and types, or that a flattened `None` is decoded
+//! untagged enum inside the value has two variants that serde shows alike (a `String` and a `PathBuf`),
+//! or that a flattened `None` is decoded
 //! as a `Some` whose fields are all left out.
 //!
 //! # Changing the types
@@ -257,9 +258,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Returns the digest by which servers [compare their replicas](crate::guide::determinism). It is called on another
     /// thread, with a clone of the state. With `None`, the replicas are reported as unchecked.
     ///
-    /// The default covers everything that serde shows of the state, except for the order in lists. If the state has no
-    /// `HashSet` and no `BinaryHeap`, return the stricter [`Digest::ordered`]. Equal states must have equal digests in
-    /// all programs with the same [`VERSION`](Self::VERSION).
+    /// The default is [`Digest::of`] the state. Equal states must have equal digests in all programs with the same
+    /// [`VERSION`](Self::VERSION).
     fn digest(&self) -> Option<Digest> {
         Digest::of(self).ok()
     }

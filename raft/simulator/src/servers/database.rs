@@ -162,7 +162,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         // All replicas may have broken the same rule, so an equal digest would hide it.
         match &view.view.broken_rule {
             Some(rule) => Err(rule.clone().into()),
-            None => Ok(Some(Digest::ordered(view)?)),
+            None => Ok(Some(Digest::of(view)?)),
         }
     }
 

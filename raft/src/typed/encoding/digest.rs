@@ -7,14 +7,16 @@
 //!   the value tells a serializer, which is more than its encoding contains. So it changes if an untagged enum is decoded
 //!   as another variant, even though both have the same bytes.
 //!
-//! By default, the order of the elements of lists and maps does not count, because equal `HashSet`s and `HashMap`s differ
-//! in it. The type of a list does not tell whether its order matters: a `Vec` may have been collected from a `HashMap`.
+//! The order of the elements of sets and maps does not count, because equal `HashSet`s and `HashMap`s differ in it. Serde shows a set
+//! like a list, so only the name of the collection's type tells them apart. The order of a list counts only in a digest. If a `Serialize`
+//! collects a `Vec` from a `HashMap`, a false alarm is tolerable, but a state without snapshots is not.
 //!
 //! Both detect mistakes. They are not meant to resist an attacker, who could send any value anyway.
 
 use std::{
     any::type_name,
     collections::BTreeSet,
+    fmt::Display,
     mem::{self, Discriminant, discriminant},
     ops::AddAssign,
 };
@@ -37,7 +39,7 @@ use super::{
 /// # fn main() -> Result<(), quorate::typed::EncodingError> {
 /// let mut digest = Digest::default();
 /// for (account, balance) in [("ann", 70), ("bob", 30)] {
-///     digest += Digest::ordered(&("balances", account, balance))?;
+///     digest += Digest::of(&("balances", account, balance))?;
 /// }
 /// # Ok(())
 /// # }
@@ -51,27 +53,14 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Returns the digest of what `value` shows to serde, **without the order of the elements in its sequences** and maps.
-    /// Serde shows a `HashSet` like a `Vec`, and equal sets must have equal digests. The order in tuples and arrays counts.
+    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and collections whose type is called
+    /// `Vec`, `VecDeque`, `LinkedList`, `Vector`, `List`, `Queue` or `Stack`. It does not count in any other collection, because equal sets
+    /// and maps must have equal digests.
     ///
     /// # Errors
     /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
     pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
-        Self::new(value, false)
-    }
-
-    /// Like [`of`](Self::of), but the order in sequences counts. The order in maps still does not. Do not use this for a
-    /// value that contains a `HashSet` or a `BinaryHeap`, because equal replicas would be reported as different.
-    ///
-    /// # Errors
-    /// The same as [`of`](Self::of).
-    pub fn ordered<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
-        Self::new(value, true)
-    }
-
-    fn new<T: Serialize + ?Sized>(value: &T, is_ordered: bool) -> Result<Self, EncodingError> {
-        let layout = BTreeSet::from([u64::from(is_ordered)]);
-        let mut hasher = Hasher::<false> { hash: START, is_ordered, depth: Depth::new(), layout };
+        let mut hasher = Hasher::<false> { hash: START, depth: Depth::new(), layout: BTreeSet::new() };
         Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
     }
 
@@ -98,9 +87,16 @@ pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
 
 /// Returns the fingerprint of a value that was encoded or decoded, so that its depth is known to be limited.
 pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
-    let mut hasher =
-        Hasher::<true> { hash: START, is_ordered: false, depth: Depth::UNLIMITED, layout: BTreeSet::new() };
+    let mut hasher = Hasher::<true> { hash: START, depth: Depth::UNLIMITED, layout: BTreeSet::new() };
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
+}
+
+/// Returns whether this is the name of a collection that keeps its elements in the order that the program has chosen.
+fn is_list(type_name: &str) -> bool {
+    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
+    let name = path.rsplit("::").next().unwrap_or_default();
+    path.starts_with('[')
+        || matches!(name, "Vec" | "VecDeque" | "LinkedList" | "Vector" | "List" | "Queue" | "Stack")
 }
 
 /// Digits of π. Any number without a pattern would do.
@@ -159,8 +155,7 @@ enum Kind {
 /// A serializer that adds a value to its hash. `IS_EXACT` is true for a fingerprint, and false for a digest.
 struct Hasher<const IS_EXACT: bool> {
     hash: u64,
-    /// Whether the order in sequences counts.
-    is_ordered: bool,
+
     depth: Depth,
     /// Stays empty for a fingerprint.
     layout: BTreeSet<u64>,
@@ -350,8 +345,16 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
     /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same elements.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
         let mut list = self.detail(Kind::List, type_name::<I>()).begin()?;
-        elements.into_iter().try_for_each(|element| list.serialize_element(&element))?;
+        let is_ordered = !IS_EXACT && is_list(type_name::<I>());
+        for element in elements {
+            if is_ordered { list.add_ordered(&element) } else { list.serialize_element(&element) }?;
+        }
         list.end()
+    }
+
+    /// The type is part of a fingerprint, so that a value that is encoded as its text differs from a string.
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error> {
+        self.detail(Kind::Text, type_name::<T>()).serialize_str(&value.to_string())
     }
 
     fn serialize_tuple(self, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
@@ -390,9 +393,9 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.variant(name, index, variant).begin()
     }
 
-    /// Like the encoding, so that a type shows the same here as in a snapshot.
+    /// A digest sees the same as the encoding. A fingerprint asks for the compact form, in which an `IpAddr` differs from a string.
     fn is_human_readable(&self) -> bool {
-        true
+        !IS_EXACT
     }
 }
 
@@ -428,7 +431,7 @@ impl<const IS_EXACT: bool> ser::SerializeSeq for Parts<'_, IS_EXACT> {
     type Error = Error;
 
     fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        if self.hasher.is_ordered { self.add_ordered(value) } else { self.add_unordered(START, value) }
+        self.add_unordered(START, value)
     }
 
     fn end(self) -> Result<(), Error> {

@@ -204,6 +204,14 @@ fn a_value_that_would_change_is_refused() {
         List(Vec<u8>),
     }
     assert!(is_preserved(&[Numbers::Set([1, 3].into())]) && !is_preserved(&[Numbers::List(vec![3, 1])]));
+    #[derive(Debug, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Host {
+        Name(String),
+        Address(IpAddr),
+    }
+    let (name, address) = (Host::Name("10.0.0.1".to_owned()), Host::Address([10, 0, 0, 1].into()));
+    assert!(is_preserved(&[name]) && !is_preserved(&[address]));
     assert_eq!(decode::<f32>(&encode(&0.5_f64).unwrap()), Ok(0.5));
     assert!(decode::<f32>(&encode(&1e300_f64).unwrap()).is_err());
 }

@@ -184,7 +184,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
-        let mut digest = Digest::ordered(view)?;
+        let mut digest = Digest::of(view)?;
         if let Some(user) = view.user_view.as_ref().filter(|_| programs::is_comparable(&view.view)) {
             digest += user.lock().digest()?.unwrap_or_default();
         }

@@ -1,6 +1,6 @@
 //! Which values have equal digests or fingerprints, and which do not.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet, LinkedList, VecDeque};
 
 use serde::Serialize;
 
@@ -8,10 +8,6 @@ use super::*;
 
 fn of(value: &impl Serialize) -> u64 {
     Digest::of(value).unwrap().value()
-}
-
-fn ordered(value: &impl Serialize) -> u64 {
-    Digest::ordered(value).unwrap().value()
 }
 
 #[test]
@@ -77,18 +73,25 @@ fn values_that_differ_have_different_digests() {
 }
 
 #[test]
-fn only_the_ordered_digest_sees_the_order_of_a_list() {
-    assert_eq!(of(&vec![1, 2]), of(&vec![2, 1]));
-    assert_ne!(ordered(&vec![1, 2]), ordered(&vec![2, 1]));
-    let map = || (0..50).map(|key| (key, vec![key, 0])).collect::<HashMap<_, _>>();
-    assert_eq!(ordered(&map()), ordered(&map()));
+fn the_order_of_a_list_counts_and_that_of_a_set_does_not() {
+    fn sees_order<L: FromIterator<String> + Serialize>() -> bool {
+        let list = |words: [&str; 3]| of(&Some(words.into_iter().map(str::to_owned).collect::<L>()));
+        list(["a", "b", "c"]) != list(["a", "c", "b"])
+    }
+    assert!(sees_order::<Vec<_>>() && sees_order::<Box<[_]>>());
+    assert!(sees_order::<VecDeque<_>>() && sees_order::<LinkedList<_>>());
+    assert!(sees_order::<rpds::VectorSync<_>>() && sees_order::<rpds::QueueSync<_>>());
+    assert!(!sees_order::<HashSet<_>>() && !sees_order::<rpds::HashTrieSetSync<_>>());
+    assert!(!sees_order::<std::collections::BinaryHeap<_>>());
+    let lists = || (0..50).map(|key| vec![key, 0]).collect::<HashSet<_>>();
+    assert_eq!(of(&lists()), of(&lists()));
 }
 
 #[test]
 fn a_sum_of_digests_does_not_depend_on_the_order() {
     let sum = |rows: &[(&str, u8)]| {
         let mut digest = Digest::default();
-        rows.iter().for_each(|row| digest += Digest::ordered(row).unwrap());
+        rows.iter().for_each(|row| digest += Digest::of(row).unwrap());
         digest
     };
     assert_eq!(sum(&[("a", 1), ("b", 2)]), sum(&[("b", 2), ("a", 1)]));
@@ -125,7 +128,7 @@ fn a_new_field_changes_the_layout_but_a_new_name_or_order_does_not_change_the_va
     assert_eq!(of(&old), of(&Renamed { b: 2, a: 1 }));
     assert_eq!(layout(&old), layout(&Old { a: 3, b: 4 }));
     assert_ne!(layout(&vec![&old]), layout(&vec![&new]));
-    assert_ne!(layout(&old), Digest::ordered(&old).unwrap().layout());
+
     assert_ne!(layout(&Flat { all: old }), layout(&Flat { all: new }));
 }
 
@@ -182,7 +185,9 @@ fn a_fingerprint_sees_what_a_digest_ignores() {
     check(&1_u8, &Newtype(1));
     check(&(1_u8, 2_u8), &Pair(1, 2));
     check(&[0; 0], &vec![0; 0]);
-    check(&vec![1, 2], &BTreeSet::from([1, 2]));
+    check(&"::1", &std::net::Ipv6Addr::LOCALHOST);
+    check(&"1", &format_args!("1"));
+    check(&vec![0; 0], &BTreeSet::<u8>::new());
     check(&Point { x: 1, y: 2 }, &Untagged::Forward { x: 1, y: 2 });
     check(&Untagged::Forward { x: 1, y: 2 }, &Untagged::Backward { x: 1, y: 2 });
     check(&Old::Stop, &Old::Halt);
@@ -192,6 +197,7 @@ fn a_fingerprint_sees_what_a_digest_ignores() {
 /// Servers with different releases of the library compare their digests.
 #[test]
 fn the_digest_of_a_value_never_changes() {
-    let value = (1_u8, -2_i64, "three", Some(4.0), vec![5, 6], BTreeMap::from([('7', true)]));
+    let value = (1_u8, -2_i64, "three", Some(4.0), BTreeSet::from([5, 6]), BTreeMap::from([('7', true)]));
     assert_eq!(of(&value), 0x3ff0_4531_90d8_abbe);
+    assert_eq!(of(&vec![5, 6]), 0xe7d4_14e1_03df_841e);
 }
