@@ -89,6 +89,9 @@ impl GroupRoute {
             Ok(Destination::Remote(router)) if router.is_group_unknown() => {
                 Some(CallError::NoGroup(self.target.name.as_str().into()))
             }
+            Ok(Destination::Remote(router)) if router.is_unauthenticated() => {
+                Some(CallError::Unauthenticated(router.last_errors()))
+            }
             Ok(Destination::Remote(router)) => Some(CallError::Unreachable(router.last_errors())),
             Ok(Destination::Local(_)) | Err(_) => None,
         }

@@ -22,6 +22,12 @@ pub enum CallError {
         "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
     )]
     Unreachable(Arc<str>),
+    /// The servers and this program do not accept each other's [secret or certificate](crate::guide::security), or only one side
+    /// has any. Nothing was done. The text says what is wrong with each server.
+    #[error(
+        "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its `secret_file` or `tls`"
+    )]
+    Unauthenticated(Arc<str>),
     /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
     /// use [keys](crate::guide::clients#keys-of-requests).
     #[error("it is unknown whether the command has taken effect: {0}")]
@@ -151,6 +157,7 @@ impl CallError {
             | Self::AlreadyReturned => true,
             Self::NotAccepted(_)
             | Self::Unreachable(_)
+            | Self::Unauthenticated(_)
             | Self::NoGroup(_)
             | Self::GroupRemoved
             | Self::Forbidden { .. }

@@ -21,7 +21,7 @@
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use super::{
-    pool::{Connection, ConnectionPool},
+    pool::{Connection, ConnectionPool, RpcError},
     router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse, RpcResult},
     target::{Lookup, Target},
@@ -116,6 +116,16 @@ impl Router {
     /// Returns whether servers have responded, and none of them knows the group.
     pub(in crate::client) fn is_group_unknown(&self) -> bool {
         self.target.id().is_none() && self.state.lock().errors.contains(NO_GROUP)
+    }
+
+    /// Returns whether no server is connected, and one has failed because of a secret or a certificate.
+    pub(in crate::client) fn is_unauthenticated(&self) -> bool {
+        let addresses = self.candidates(&self.state.lock());
+        let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
+        connections.iter().all(|connection| !connection.is_connected())
+            && connections.iter().any(
+                |it| matches!(it.last_error(), RpcError::Unreachable(error) if error.is_of_credentials()),
+            )
     }
 
     /// Describes why the servers do not respond, as far as this is known.

@@ -21,12 +21,14 @@ pub(crate) enum DialError {
 impl DialError {
     /// Returns whether the problem lasts until an operator changes something.
     pub(crate) const fn will_last(&self) -> bool {
+        self.is_of_credentials() || matches!(self.refusal(), ConnectionRefusal::Version)
+    }
+
+    /// Returns whether one side has not accepted the secret or the certificate of the other, or has none.
+    pub(crate) const fn is_of_credentials(&self) -> bool {
         matches!(
             self.refusal(),
-            ConnectionRefusal::Secret
-                | ConnectionRefusal::Protection
-                | ConnectionRefusal::Certificate
-                | ConnectionRefusal::Version
+            ConnectionRefusal::Secret | ConnectionRefusal::Protection | ConnectionRefusal::Certificate
         )
     }
 

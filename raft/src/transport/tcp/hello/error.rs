@@ -75,7 +75,8 @@ pub(crate) enum HandshakeError {
     )]
     Secret,
     #[error(
-        "it uses {theirs}, and this node {ours}: give all nodes of the cluster the same secret, or run all with TLS"
+        "it uses {theirs}, and this program {ours}: set `secret_file` in all servers and clients of the cluster, or use TLS in \
+         all of them"
     )]
     Protection { theirs: Protection, ours: Protection },
     #[error(

@@ -197,15 +197,20 @@ fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
 }
 
 #[test]
-fn a_client_with_another_secret_is_told_so() {
-    let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
-    let _server = server(data.path(), &address).start(Words::default()).unwrap();
+fn a_client_with_another_secret_or_none_is_told_to_set_it() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
+    let _server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
+    let builder = || Client::<Words>::builder(&addresses).timeout(Duration::from_secs(1));
     let other = Secret::from_bytes("fedcba9876543210").unwrap();
-    let client = Client::<Words>::builder([address]).secret(other).timeout(Duration::from_secs(1)).connect();
-    // On a busy machine, the first attempts may only find that the server does not answer in time.
-    wait_until("the error names the secret", || {
-        client.call(add("a")).unwrap_err().to_string().contains("secret")
-    });
+    for client in [builder().secret(other).connect(), builder().connect()] {
+        // On a busy machine, the first attempts may only find that the server does not answer in time.
+        wait_until("the errors name the secret", || {
+            let errors = [client.call(add("a")).unwrap_err(), client.read(|_| ()).unwrap_err()];
+            errors.iter().all(|it| {
+                matches!(it, CallError::Unauthenticated(_)) && it.to_string().contains("secret_file")
+            })
+        });
+    }
 }
 
 #[test]
