@@ -1,61 +1,73 @@
 //! `quorate backup` and `quorate restore`.
 
 use std::{
+    io::{self, IsTerminal as _},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
 };
 
-use quorate::{
-    backup::{self, BackupError, Progress},
-    client::Admin,
-};
+use quorate::backup::{Backup, BackupError, Progress};
 
 use crate::{
     failure::Failure,
+    options::Options,
     recover::next_steps,
-    terminal::{
-        output,
-        progress::{self, Spinner},
-        table::bytes,
-    },
+    table::bytes,
+    terminal::{print, print_json, progress_bar, wait},
 };
 
-pub(crate) fn back_up(admin: &Admin, file: &Path, waiting: &Spinner) -> Result<(), Failure> {
-    let so_far = Arc::new(Mutex::new(Progress::default()));
-    let read = || *so_far.lock().unwrap_or_else(PoisonError::into_inner);
-    let noted = Arc::clone(&so_far);
-    let note = move |progress| *noted.lock().unwrap_or_else(PoisonError::into_inner) = progress;
-    let what = format!("writing {}", file.display());
-    waiting.for_end_of(admin.backup(file, note), &what, || {
-        let Progress { bytes: done, groups, groups_total, .. } = read();
-        Some(format!("{}, group {groups} of {groups_total}", bytes(done)))
-    })?;
-    output::line(format_args!("wrote {} with {} of data", file.display(), bytes(read().bytes)))
+const PROGRESS: &str = "{spinner} {binary_bytes} copied ({elapsed})";
+
+/// Returns whether this stands for the standard input or output.
+fn is_standard(file: &Path) -> bool {
+    file.as_os_str() == "-"
 }
 
-pub(crate) fn restore(file: &Path, into: &Path) -> Result<(), Failure> {
-    let backup = backup::open(file).map_err(Failure::of)?;
-    output::line(&backup)?;
-    let bar = progress::bar("{bar:40} {binary_bytes} of {binary_total_bytes} ({eta} left)");
-    bar.set_length(backup.summary().groups.iter().map(|group| group.bytes).sum());
+pub(crate) fn may_be_backup(path: &Path) -> bool {
+    is_standard(path) || (path.exists() && !path.is_dir())
+}
+
+fn open(file: &Path) -> Result<Backup, BackupError> {
+    if is_standard(file) { Ok(Backup::from_reader(io::stdin())) } else { Backup::open(file) }
+}
+
+pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
+    if is_standard(file) && io::stdout().is_terminal() {
+        return Err(Failure::Usage("a backup is no text: redirect the output, or name a file".to_owned()));
+    }
+    let (admin, bar) = (options.admin()?, progress_bar(PROGRESS));
     let shown = bar.clone();
-    let made = backup.restore(into, move |progress| shown.set_position(progress.bytes));
-    bar.finish_and_clear();
-    made.map_err(Failure::of)?;
-    output::line(next_steps(into))
+    let show = move |progress: Progress| shown.set_position(progress.bytes);
+    let operation =
+        if is_standard(file) { admin.backup_to(io::stdout(), show) } else { admin.backup(file, show) };
+    wait(options, operation, &bar)?;
+    // A pipe may be the standard output, and nothing must follow the backup there.
+    if is_standard(file) || !file.is_file() {
+        return Ok(());
+    }
+    print(format_args!("wrote {} with {} of data", file.display(), bytes(bar.position())))
+}
+
+pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(), Failure> {
+    let (backup, bar) = (open(file).map_err(Failure::of)?, progress_bar(PROGRESS));
+    let backup = if accept_loss { backup.accept_loss() } else { backup };
+    match backup.restore(into, move |progress| bar.set_position(progress.bytes)) {
+        Ok(manifest) => print(format_args!("{manifest}\n{}", next_steps(into))),
+        Err(error @ BackupError::Loss(_)) => {
+            print(format_args!("{error}\nTo create a new cluster without these groups, add --accept-loss"))?;
+            Err(Failure::Unhealthy)
+        }
+        Err(error) => Err(Failure::of(error)),
+    }
 }
 
 /// Shows the contents of a backup. All of it is read and checked.
 pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
-    match backup::open(file) {
-        Ok(backup) => {
-            if json { output::json(backup.summary()) } else { output::line(&backup) }?;
-            if backup.summary().missing.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
+    match open(file).and_then(Backup::verify) {
+        Ok(manifest) => {
+            if json { print_json(&manifest) } else { print(&manifest) }?;
+            manifest.missing().next().map_or(Ok(()), |_| Err(Failure::Unhealthy))
         }
-        Err(error @ BackupError::Damaged { .. }) => {
-            output::line(error)?;
-            Err(Failure::Wrong)
-        }
+        Err(error @ BackupError::Damaged { .. }) => print(error).and(Err(Failure::Unhealthy)),
         Err(error) => Err(Failure::of(error)),
     }
 }

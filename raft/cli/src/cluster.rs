@@ -1,13 +1,15 @@
 //! Combines the reports of all servers of a cluster.
 
+use std::collections::BTreeSet;
+
 use quorate::{
     client::ServerStatus,
-    runtime::{MemberReport, Severity},
+    runtime::{Failure, MemberReport, Severity},
     server::ServerReport,
 };
 use serde_json::{Value, json};
 
-use crate::terminal::table::or_unknown;
+use crate::table::or_unknown;
 
 /// The answers of all servers of a cluster.
 pub(crate) struct Cluster(pub(crate) Vec<ServerStatus>);
@@ -39,22 +41,30 @@ impl Cluster {
         self.members().iter().filter(|member| member.role != "learner")
     }
 
-    /// Returns the member with this address, or with this id, for example `n3`.
-    pub(crate) fn find(&self, server: &str) -> Option<&MemberReport> {
-        self.members().iter().find(|member| member.address == server || format!("n{}", member.node) == server)
+    /// Describes how many failures the cluster survives if `server` votes, or if it does not. The leader's report may be a moment
+    /// older than that change.
+    pub(crate) fn tolerance_if(&self, server: &str, votes: bool) -> String {
+        let is_other =
+            |member: &&MemberReport| member.address != server && format!("n{}", member.node) != server;
+        match self.voters().filter(is_other).count() + usize::from(votes) {
+            1 => "The cluster then has 1 server, and stops when that fails".to_owned(),
+            servers @ ..3 => {
+                format!("The cluster then has {servers} servers, and stops when any of them fails")
+            }
+            servers => format!(
+                "The cluster then has {servers} servers, and keeps working if {} of them fail",
+                (servers - 1) / 2
+            ),
+        }
     }
 
-    /// Describes how many failures the cluster survives with the server at `added`, which has just become a voter.
-    pub(crate) fn tolerance_with(&self, added: &str) -> String {
-        // The leader's report may be a moment older than the change, and still show the new server as a learner.
-        let is_voter = |member: &&MemberReport| member.role != "learner" || member.address == added;
-        tolerance(self.members().iter().filter(is_voter).count())
-    }
-
-    /// Describes how many failures the cluster survives after `leaving` has left it.
-    pub(crate) fn tolerance_without(&self, leaving: Option<&MemberReport>) -> String {
-        let stays = |member: &&MemberReport| leaving.is_none_or(|leaving| leaving.node != member.node);
-        tolerance(self.voters().filter(stays).count())
+    /// Returns one line for each command at which a replica has failed.
+    pub(crate) fn failed_commands(&self) -> BTreeSet<String> {
+        let describe = |failure: &Failure| {
+            let group = group_name(Some(&failure.group[..]).filter(|name| !name.is_empty()));
+            Some(format!("the command at index {} of {group}: {}", failure.index, failure.command.as_ref()?))
+        };
+        self.reports().flat_map(|report| &report.failures).filter_map(describe).collect()
     }
 
     /// Returns one line with the most important facts.
@@ -92,13 +102,6 @@ impl Cluster {
     }
 }
 
-/// Describes how many failures a cluster with so many voters survives.
-fn tolerance(servers: usize) -> String {
-    match servers.saturating_sub(1) / 2 {
-        0 if servers == 1 => "The cluster then has 1 server, and stops when that fails".to_owned(),
-        0 => format!("The cluster then has {servers} servers, and stops when any of them fails"),
-        survives => {
-            format!("The cluster then has {servers} servers, and keeps working if {survives} of them fail")
-        }
-    }
+pub(crate) fn group_name(group: Option<&str>) -> String {
+    group.map_or_else(|| "the main group".to_owned(), |name| format!("the group {name}"))
 }

@@ -13,9 +13,9 @@ pub(crate) enum Failure {
     /// The command line is wrong.
     Usage(String),
     /// The command has shown what it was asked for, and there is a problem with it.
-    Wrong,
+    Unhealthy,
     /// The reader of the output has closed it, for example `head`.
-    Unread,
+    BrokenPipe,
 }
 
 impl Failure {
@@ -27,7 +27,7 @@ impl Failure {
     /// Returns the message to print, or `None` if the output already contains everything.
     pub(crate) fn text(&self) -> Option<String> {
         Some(match self {
-            Self::Wrong | Self::Unread => return None,
+            Self::Unhealthy | Self::BrokenPipe => return None,
             Self::Failed(text) | Self::Usage(text) => text.clone(),
             Self::Operation(OperationError::InProgress(obstacle)) => format!(
                 "not finished yet ({obstacle}). The cluster continues the operation: repeat the command to wait for the end"
@@ -38,12 +38,12 @@ impl Failure {
 
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Unread => 0,
+            Self::BrokenPipe => 0,
             Self::Operation(OperationError::Unreachable(_) | OperationError::Aborted) => 3,
             Self::Operation(OperationError::InProgress(_)) => 4,
             Self::Operation(_) | Self::Failed(_) => 1,
             Self::Usage(_) => 2,
-            Self::Wrong => 5,
+            Self::Unhealthy => 5,
         })
     }
 }
@@ -57,7 +57,7 @@ impl From<OperationError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            Self::Unread
+            Self::BrokenPipe
         } else {
             Self::Failed(format!("cannot write the output: {error}"))
         }

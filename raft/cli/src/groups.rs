@@ -4,19 +4,17 @@ use quorate::client::Admin;
 
 use crate::{
     failure::Failure,
-    terminal::{
-        output,
-        table::{Table, number, or_unknown},
-    },
+    table::{Table, number, or_unknown},
+    terminal::{print, print_json},
 };
 
 pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
     let groups = admin.groups()?;
     if json {
-        return output::json(&groups);
+        return print_json(&groups);
     }
     if groups.is_empty() {
-        return output::line("the servers have no groups in addition to their own state");
+        return print("the servers have no groups in addition to their own state");
     }
     let mut table = Table::new(["group", "name", "leader", ">applied", "replicas on", "state"]);
     for group in &groups {
@@ -29,5 +27,5 @@ pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
             if group.is_moving { "moving".to_owned() } else { String::new() },
         ]);
     }
-    output::line(table)
+    print(table)
 }

@@ -13,10 +13,8 @@ use serde_json::{Value, json};
 
 use crate::{
     failure::Failure,
-    terminal::{
-        output,
-        table::{bytes, or_unknown},
-    },
+    table::{bytes, or_unknown},
+    terminal::{print, print_json},
 };
 
 const NOT_REPAIRED: &str = "\n\
@@ -38,16 +36,16 @@ pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
     }
     let (states, beside) = (states(directory), damage_beside_log(directory, &inspection));
     if json {
-        output::json(&to_json(&inspection, &states, beside.as_deref()))?;
+        print_json(&to_json(&inspection, &states, beside.as_deref()))?;
     } else {
-        print(&inspection, &states)?;
+        print_inspection(&inspection, &states)?;
         if let Some(damage) = &beside {
-            output::line(format_args!(
+            print(format_args!(
                 "\nDAMAGED: {damage}. The server does not start; `quorate recover` can still use its log"
             ))?;
         }
     }
-    if inspection.is_damaged() || beside.is_some() { Err(Failure::Wrong) } else { Ok(()) }
+    if inspection.is_damaged() || beside.is_some() { Err(Failure::Unhealthy) } else { Ok(()) }
 }
 
 /// Returns why a server would not start although its log can be opened, for example because its `identity` is lost.
@@ -67,32 +65,32 @@ fn states(directory: &Path) -> Vec<String> {
     names
 }
 
-fn print(inspection: &Inspection, states: &[String]) -> Result<(), Failure> {
+fn print_inspection(inspection: &Inspection, states: &[String]) -> Result<(), Failure> {
     inspection.segments.iter().try_for_each(|segment| print_segment(segment, &inspection.damage))?;
     for SnapshotReport { path, group, last, bytes: size, .. } in &inspection.snapshots {
-        output::line(name(path))?;
+        print(name(path))?;
         let condition = match size {
             Ok(size) => format!("{}, up to entry {last} of {group}\n  good", bytes(*size)),
             Err(error) => format!("DAMAGED: {error}"),
         };
-        output::line(format_args!("  {condition}"))?;
+        print(format_args!("  {condition}"))?;
     }
     for other in &inspection.others {
-        output::line(format_args!("{}\n  not in use", name(other)))?;
+        print(format_args!("{}\n  not in use", name(other)))?;
     }
     for state in states {
-        output::line(format_args!("{state}\n  a state on disk, not checked: only your program can read it"))?;
+        print(format_args!("{state}\n  a state on disk, not checked: only your program can read it"))?;
     }
-    output::line("")?;
+    print("")?;
     match &inspection.log {
-        Err(error) => output::line(format_args!("this log cannot be opened: {error}")),
+        Err(error) => print(format_args!("this log cannot be opened: {error}")),
         Ok(log) => {
             let condition = if log.is_closed { "closed" } else { "in use, or left by a crash" };
-            output::line(format_args!("log {:016x}, {condition}", log.incarnation))?;
+            print(format_args!("log {:016x}, {condition}", log.incarnation))?;
             log.groups.iter().try_for_each(print_group)?;
             match (inspection.is_damaged(), inspection.damage.is_empty()) {
-                (true, _) => output::line(NOT_REPAIRED),
-                (false, false) => output::line(REPAIRED),
+                (true, _) => print(NOT_REPAIRED),
+                (false, false) => print(REPAIRED),
                 (false, true) => Ok(()),
             }
         }
@@ -101,46 +99,43 @@ fn print(inspection: &Inspection, states: &[String]) -> Result<(), Failure> {
 
 fn print_group(group: &GroupReport) -> Result<(), Failure> {
     let replica = group.replica.map(|replica| format!(" as {replica}")).unwrap_or_default();
-    output::line(format_args!("group {}{replica}: entries {} to {}", group.group, group.first, group.last))?;
+    print(format_args!("group {}{replica}: entries {} to {}", group.group, group.first, group.last))?;
     let HardState { term, vote, commit, .. } = group.hard_state;
     let vote = vote.map_or("nobody".to_owned(), |node| node.to_string());
-    output::line(format_args!("  term {term}, voted for {vote}, committed up to {commit}"))?;
+    print(format_args!("  term {term}, voted for {vote}, committed up to {commit}"))?;
     match group.snapshot {
-        Some(last) => output::line(format_args!("  snapshot {last}, {}", group.membership))?,
-        None => output::line(format_args!("  no snapshot, initial members: {}", group.membership))?,
+        Some(last) => print(format_args!("  snapshot {last}, {}", group.membership))?,
+        None => print(format_args!("  no snapshot, initial members: {}", group.membership))?,
     }
     if group.is_snapshot_damaged {
-        output::line("  DAMAGED: the snapshot")?;
+        print("  DAMAGED: the snapshot")?;
     }
     group.damaged.iter().try_for_each(|&DamagedEntries { first, last, is_unconfirmed, .. }| {
         let entries =
             if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
         let cause = if is_unconfirmed { ", in the last write, which a crash may have cut off" } else { "" };
-        output::line(format_args!("  DAMAGED: {entries}{cause}"))
+        print(format_args!("  DAMAGED: {entries}{cause}"))
     })
 }
 
 fn print_segment(segment: &SegmentReport, damage: &[Damage]) -> Result<(), Failure> {
-    output::line(name(&segment.path))?;
+    print(name(&segment.path))?;
     if !matches!(segment.condition, SegmentCondition::Damaged(_)) || segment.frames > 0 {
-        output::line(format_args!("  {} frames up to offset {}", segment.frames, segment.end))?;
+        print(format_args!("  {} frames up to offset {}", segment.frames, segment.end))?;
     }
     // Most segments have few runs. A segment with many groups, or from a time with many elections, would fill the
     // screen.
     const RUNS_MAX: usize = 10;
     for (group, first, last) in segment.runs.iter().take(RUNS_MAX) {
-        output::line(format_args!(
-            "  {group}: entries {} to {} of term {}",
-            first.index, last.index, first.term
-        ))?;
+        print(format_args!("  {group}: entries {} to {} of term {}", first.index, last.index, first.term))?;
     }
     if let Some(more) = segment.runs.len().checked_sub(RUNS_MAX).filter(|&more| more > 0) {
-        output::line(format_args!("  and {more} more runs of entries"))?;
+        print(format_args!("  and {more} more runs of entries"))?;
     }
     for Damage { offset, what, .. } in damage.iter().filter(|place| place.path == segment.path) {
-        output::line(format_args!("  damaged at offset {offset}: {what}"))?;
+        print(format_args!("  damaged at offset {offset}: {what}"))?;
     }
-    output::line(format_args!("  {}", segment.condition))
+    print(format_args!("  {}", segment.condition))
 }
 
 fn name(path: &Path) -> String {

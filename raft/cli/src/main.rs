@@ -6,7 +6,6 @@
 
 mod backup;
 mod cluster;
-mod connection;
 mod failure;
 mod groups;
 mod inspect;
@@ -15,9 +14,9 @@ mod operations;
 mod options;
 mod recover;
 mod secret;
-mod skip;
 mod status;
-pub(crate) mod terminal;
+mod table;
+mod terminal;
 mod verify;
 
 use std::process::ExitCode;
@@ -27,11 +26,10 @@ use clap::{CommandFactory as _, Parser as _};
 use self::{
     failure::Failure,
     options::{Command, CommandLine},
-    terminal::output,
 };
 
 fn main() -> ExitCode {
-    match run(CommandLine::parse().command) {
+    match run(CommandLine::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if let Some(text) = failure.text() {
@@ -42,55 +40,27 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command) -> Result<(), Failure> {
+fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
+    let (options, json) = (&options, options.json);
     match command {
-        Command::Status { connection, json } => status::run(&connection.admin()?, json),
-        Command::Members { connection, group, json } => {
-            members::run(&connection.admin()?, group.as_deref(), json)
-        }
-        Command::Groups { connection, json } => groups::run(&connection.admin()?, json),
-        Command::Promote { connection, server, waiting } => {
-            operations::promote(&connection.admin()?, &server, &waiting)
-        }
-        Command::Demote { connection, server, waiting } => {
-            operations::demote(&connection.admin()?, &server, &waiting)
-        }
-        Command::Remove { connection, server, choice, waiting } => {
-            operations::remove(&connection.admin()?, &server, &choice, &waiting)
-        }
-        Command::Replace { connection, old, new, group, choice, waiting } => match group {
-            Some(group) => operations::move_replica(&connection.admin()?, &group, &old, &new, &waiting),
-            None => operations::replace(&connection.admin()?, &old, &new, &choice, &waiting),
-        },
-        Command::Transfer { connection, server, group, waiting } => {
-            operations::transfer(&connection.admin()?, &server, group.as_deref(), &waiting)
-        }
-        Command::BalanceLeaders { connection, waiting } => {
-            operations::balance_leaders(&connection.admin()?, &waiting)
-        }
-        Command::Verify { connection, group, json } => {
-            verify::run(&connection.admin()?, group.as_deref(), json)
-        }
-        Command::Rebuild { connection, server, from, group, choice, waiting } => {
-            verify::rebuild(&connection.admin()?, group.as_deref(), [&server, &from], &choice, &waiting)
-        }
-        Command::Skip { connection, index, group, choice, waiting } => {
-            skip::skip(&connection.admin()?, (group.as_deref(), index), choice, &waiting)
-        }
-        Command::Inspect { path, json } if path.is_file() => backup::inspect(&path, json),
-        Command::Inspect { path, json } => inspect::run(&path, json),
-        Command::Backup { connection, file, waiting } => {
-            backup::back_up(&connection.admin()?, &file, &waiting)
-        }
-        Command::Restore { file, directory } => backup::restore(&file, &directory),
-        Command::Recover { survivors, into, accept_loss, choice } => {
-            recover::run(&survivors, into.as_deref(), accept_loss, choice)
+        Command::Status => status::run(&options.admin()?, json),
+        Command::Members { group } => members::run(&options.admin()?, group.as_deref(), json),
+        Command::Groups => groups::run(&options.admin()?, json),
+        Command::Verify { group } => verify::run(&options.admin()?, group.as_deref(), json),
+        Command::Inspect { path } if backup::may_be_backup(&path) => backup::inspect(&path, json),
+        Command::Inspect { path } => inspect::run(&path, json),
+        _ if json => Err(Failure::Usage("this command prints no JSON: leave out --json".to_owned())),
+        Command::Operation(command) => operations::run(options, &command),
+        Command::Backup { file } => backup::back_up(options, &file),
+        Command::Restore { file, directory, accept_loss } => backup::restore(&file, &directory, accept_loss),
+        Command::Recover { survivors, into, accept_loss } => {
+            recover::run(options, &survivors, into.as_deref(), accept_loss)
         }
         Command::Secret(command) => secret::run(command),
         Command::Completions { shell } => {
             let mut completions = Vec::new();
             clap_complete::generate(shell, &mut CommandLine::command(), "quorate", &mut completions);
-            output::bytes(&completions)
+            terminal::print(String::from_utf8_lossy(&completions).trim_end())
         }
     }
 }

@@ -5,10 +5,8 @@ use quorate::{client::Admin, runtime::MemberReport};
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    terminal::{
-        output,
-        table::{Table, number, or_unknown},
-    },
+    table::{Table, number, or_unknown},
+    terminal::{print, print_json},
 };
 
 pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), Failure> {
@@ -16,7 +14,7 @@ pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), 
         Some(group) => admin.group(group)?.members,
         None => Cluster(admin.reports()?).members().to_vec(),
     };
-    if json { output::json(&members) } else { output::line(table(&members)) }
+    if json { print_json(&members) } else { print(table(&members)) }
 }
 
 fn table(members: &[MemberReport]) -> Table {

@@ -1,101 +1,92 @@
-//! `quorate remove`, `replace`, `promote`, `demote`, `transfer` and `balance-leaders`.
+//! The commands that change a cluster. Each asks for confirmation if it cannot be undone, waits for its operation, and says what
+//! has happened.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "most commands need neither a question nor a comment")]
 
 use quorate::client::Admin;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, group_name},
     failure::Failure,
-    terminal::{confirm::Confirmation, output, progress::Spinner},
+    options::{OperationCommand, Options},
+    terminal::{confirm, print, progress_bar, wait},
 };
 
-pub(crate) fn promote(admin: &Admin, server: &str, waiting: &Spinner) -> Result<(), Failure> {
-    waiting.for_end_of(admin.promote(server), &format!("promoting {server}"), || {
-        describe_progress(admin, server)
-    })?;
-    let cluster = Cluster(admin.reports()?);
-    let address = cluster.find(server).map_or(server, |member| &member.address);
-    output::line(format_args!("{server} is a voter. {}", cluster.tolerance_with(address)))
-}
-
-pub(crate) fn demote(admin: &Admin, server: &str, waiting: &Spinner) -> Result<(), Failure> {
-    waiting.for_end_of(admin.demote(server), &format!("demoting {server}"), || None)?;
-    let cluster = Cluster(admin.reports()?);
-    output::line(format_args!(
-        "{server} is a read replica. {}",
-        cluster.tolerance_without(cluster.find(server))
-    ))
-}
-
-pub(crate) fn remove(
-    admin: &Admin,
-    server: &str,
-    choice: &Confirmation,
-    waiting: &Spinner,
-) -> Result<(), Failure> {
-    let cluster = Cluster(admin.reports()?);
-    let leaving = cluster.find(server);
-    let consequences = format!(
-        "{server} will leave the cluster for good: it cannot come back with its data. {}",
-        cluster.tolerance_without(leaving)
-    );
-    choice.confirm(&consequences, &format!("Remove {server}?"))?;
-    waiting.for_end_of(admin.remove(server), &format!("removing {server}"), || None)?;
-    output::line(format_args!("removed {server}. It may be switched off"))
-}
-
-pub(crate) fn replace(
-    admin: &Admin,
-    old: &str,
-    new: &str,
-    choice: &Confirmation,
-    waiting: &Spinner,
-) -> Result<(), Failure> {
-    let consequences = format!(
-        "{new} will take the place of {old}. When it has all data, {old} will leave for good: it cannot come back with its data."
-    );
-    choice.confirm(&consequences, &format!("Replace {old}?"))?;
-    let what = format!("replacing {old} by {new}");
-    waiting.for_end_of(admin.replace(old, new), &what, || describe_progress(admin, new))?;
-    output::line(format_args!("replaced {old} by {new}. {old} may be switched off"))
-}
-
-pub(crate) fn move_replica(
-    admin: &Admin,
-    group: &str,
-    old: &str,
-    new: &str,
-    waiting: &Spinner,
-) -> Result<(), Failure> {
-    let what = format!("moving a replica of {group} from {old} to {new}");
-    waiting.for_end_of(admin.move_replica(group, old, new), &what, || None)?;
-    output::line(format_args!("moved the replica of {group} from {old} to {new}"))
-}
-
-pub(crate) fn transfer(
-    admin: &Admin,
-    server: &str,
-    group: Option<&str>,
-    waiting: &Spinner,
-) -> Result<(), Failure> {
-    let what = format!("transferring leadership to {server}");
-    let operation = match group {
-        Some(group) => admin.transfer_group(group, server),
-        None => admin.transfer(server),
+pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), Failure> {
+    let admin = options.admin()?;
+    if let Some(consequences) = consequences(&admin, command)? {
+        confirm(options, &consequences, "Go on?")?;
+    }
+    let (operation, done) = match command {
+        OperationCommand::Promote { server } => (admin.promote(server), format!("{server} is a voter")),
+        OperationCommand::Demote { server } => (admin.demote(server), format!("{server} is a read replica")),
+        OperationCommand::Remove { server } => {
+            (admin.remove(server), format!("removed {server}. It may be switched off"))
+        }
+        OperationCommand::Replace { old, new, group: None } => {
+            (admin.replace(old, new), format!("replaced {old} by {new}. {old} may be switched off"))
+        }
+        OperationCommand::Replace { old, new, group: Some(group) } => {
+            (admin.move_replica(group, old, new), format!("moved the replica of {group} from {old} to {new}"))
+        }
+        OperationCommand::Transfer { server, group: None } => {
+            (admin.transfer(server), format!("{server} leads"))
+        }
+        OperationCommand::Transfer { server, group: Some(group) } => {
+            (admin.transfer_group(group, server), format!("{server} leads the group {group}"))
+        }
+        OperationCommand::BalanceLeaders => {
+            (admin.balance_leaders(), "all servers lead about the same number of groups".to_owned())
+        }
+        OperationCommand::Rebuild { server, from, group } => (
+            admin.rebuild(group.as_deref(), server, from),
+            format!("rebuilt the replica of {} on {server} from {from}", group_name(group.as_deref())),
+        ),
+        OperationCommand::Skip { index, group } => (
+            admin.skip(group.as_deref(), *index),
+            format!(
+                "skipped index {index} of {}. Check with `quorate status` that no later command fails",
+                group_name(group.as_deref())
+            ),
+        ),
     };
-    waiting.for_end_of(operation, &what, || None)?;
-    let of = group.map_or_else(String::new, |group| format!(" the group {group}"));
-    output::line(format_args!("{server} leads{of}"))
+    wait(options, operation, &progress_bar("{spinner} {msg} ({elapsed})"))?;
+    match command {
+        OperationCommand::Promote { server } | OperationCommand::Demote { server } => {
+            let votes = matches!(command, OperationCommand::Promote { .. });
+            print(format_args!("{done}. {}", Cluster(admin.reports()?).tolerance_if(server, votes)))
+        }
+        _ => print(done),
+    }
 }
 
-pub(crate) fn balance_leaders(admin: &Admin, waiting: &Spinner) -> Result<(), Failure> {
-    waiting.for_end_of(admin.balance_leaders(), "distributing the leaders of the groups", || None)?;
-    output::line("all servers lead about the same number of groups")
-}
-
-/// Describes what the leader is doing with a new server.
-fn describe_progress(admin: &Admin, server: &str) -> Option<String> {
-    let cluster = Cluster(admin.reports().ok()?);
-    let member = cluster.leader().and(cluster.find(server))?;
-    let behind = member.behind.map(|behind| format!(", {behind} entries behind")).unwrap_or_default();
-    Some(format!("{}{behind}", member.state))
+/// Describes what a command destroys, or returns `None` if it can be undone.
+fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<String>, Failure> {
+    Ok(Some(match command {
+        OperationCommand::Remove { server } => format!(
+            "{server} will leave the cluster for good: it cannot come back with its data. {}",
+            Cluster(admin.reports()?).tolerance_if(server, false)
+        ),
+        OperationCommand::Replace { old, new, group: None } => format!(
+            "{new} will take the place of {old}. When it has all data, {old} will leave for good: it cannot come back with its data."
+        ),
+        OperationCommand::Rebuild { server, from, group } => format!(
+            "The state of the replica of {} on {server} will be lost, and replaced by a copy from {from}.",
+            group_name(group.as_deref())
+        ),
+        OperationCommand::Skip { index, group } => {
+            let (cluster, name) = (Cluster(admin.reports()?), group.as_deref().unwrap_or_default());
+            let mut failures = cluster.reports().flat_map(|report| &report.failures);
+            let failure = failures.find(|failure| failure.group == name && failure.index == *index);
+            format!(
+                "The command at index {index} of {} will never take effect, even with a corrected program: {}\n\
+                 If a server that was removed has applied it, its replies since then are void.",
+                group_name(group.as_deref()),
+                failure
+                    .and_then(|failure| failure.command.as_deref())
+                    .unwrap_or("no server reports a failure there")
+            )
+        }
+        _ => return Ok(None),
+    }))
 }

@@ -2,14 +2,11 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
+use quorate::{client::Admin, transport::tcp::Tls};
 
-use crate::{
-    connection::Connection,
-    secret::SecretCommand,
-    terminal::{confirm::Confirmation, progress::Spinner},
-};
+use crate::{failure::Failure, secret::SecretCommand};
 
 /// Manages a cluster of Quorate servers
 #[derive(Parser, Debug)]
@@ -17,6 +14,74 @@ use crate::{
 pub(crate) struct CommandLine {
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[command(flatten)]
+    pub(crate) options: Options,
+}
+
+/// The options that all commands have.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Options {
+    /// A server of the cluster, which knows the others. You can name several, separated by commas
+    #[arg(
+        id = "servers",
+        long = "server",
+        short,
+        global = true,
+        env = "QUORATE_SERVER",
+        value_name = "ADDRESS"
+    )]
+    #[arg(value_delimiter = ',', value_parser = address)]
+    servers: Vec<String>,
+    /// The id of the cluster, as `quorate status` shows it. Nothing is sent to servers of other clusters
+    #[arg(long, global = true, env = "QUORATE_CLUSTER_ID", value_name = "ID", value_parser = cluster_id)]
+    cluster_id: Option<u64>,
+    /// The file with an admin's secret, or with the cluster's
+    #[arg(long, global = true, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// If the servers use certificates: the certificate of the cluster's authority, as PEM
+    #[arg(long, global = true, env = "QUORATE_AUTHORITY", value_name = "FILE")]
+    authority: Option<PathBuf>,
+    /// A certificate for the DNS name admin.quorate that the authority has signed
+    #[arg(long, global = true, env = "QUORATE_CERTIFICATE", value_name = "FILE")]
+    certificate: Option<PathBuf>,
+    /// The key of the certificate
+    #[arg(long, global = true, env = "QUORATE_KEY", value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Print JSON. For status, members, groups, verify and inspect
+    #[arg(long, global = true)]
+    pub(crate) json: bool,
+    /// Do not ask for confirmation. For scripts
+    #[arg(long, short, global = true)]
+    pub(crate) yes: bool,
+    /// How long to wait for the end of an operation. After that, the cluster continues it without this command [default:
+    /// until it is done]
+    #[arg(long, global = true, value_name = "TIME", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Options {
+    pub(crate) fn admin(&self) -> Result<Admin, Failure> {
+        let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
+        if self.servers.is_empty() {
+            return usage(
+                "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER",
+            );
+        }
+        let mut builder = Admin::builder(&self.servers);
+        if let Some(id) = self.cluster_id {
+            builder = builder.cluster_id(id);
+        }
+        let builder = match (&self.secret_file, &self.authority, &self.certificate, &self.key) {
+            (None, None, None, None) => builder,
+            (Some(secret), None, None, None) => builder.secret_file(secret).map_err(Failure::of)?,
+            (None, Some(authority), Some(certificate), Some(key)) => {
+                builder.tls(Tls::from_pem_files(authority, certificate, key).map_err(Failure::of)?)
+            }
+            _ => return usage("use either --secret-file, or all of --authority, --certificate and --key"),
+        };
+        Ok(builder.connect())
+    }
 }
 
 const EXIT_CODES: &str = "\
@@ -26,142 +91,27 @@ Exit codes:
   2  the command line is wrong, or there is no terminal to ask for confirmation
   3  no server can be reached, or none of them knows a leader
   4  not finished before the timeout; the cluster continues the operation
-  5  a problem was found (status, verify, inspect), or a recovery would lose data";
+  5  a problem was found (status, verify, inspect), or a restore or a recovery would lose data";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Show the state of the servers, and what is wrong
-    Status {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Status,
     /// Show the members of the cluster, and how far each of them is, as the leader sees it
     Members {
         /// Show the members of this group instead
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-        #[command(flatten)]
-        connection: Connection,
     },
     /// Show the groups of the cluster: where they are, and which servers lead them
-    Groups {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Make a read replica a voter, or wait until a server that is joining has become one
-    Promote {
-        /// The server's address, or its id, such as n3
-        server: String,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Make a voter a read replica, which serves reads and has no vote
-    Demote {
-        /// The server's address, or its id, such as n3
-        server: String,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Remove a server for good
-    Remove {
-        /// The server's address, or its id, such as n3
-        server: String,
-        #[command(flatten)]
-        choice: Confirmation,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Let a server, usually a new read replica, take the place of another one, and remove that one for good
-    Replace {
-        /// The address of the server to remove, or its id, such as n3
-        old: String,
-        /// The address or the id of the new server, which was started with `join` and `learner`
-        new: String,
-        /// Move only the replica of this group, from one server of the cluster to another
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
-        #[command(flatten)]
-        choice: Confirmation,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Transfer leadership to another server
-    Transfer {
-        /// The server's address, or its id, such as n3
-        server: String,
-        /// Transfer the leadership of this group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Distribute the leaders of the groups evenly among the servers
-    BalanceLeaders {
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Groups,
+    #[command(flatten)]
+    Operation(OperationCommand),
     /// Compare the states of the replicas of all groups now. Exits with 5 unless all of them are shown to be equal
     Verify {
         /// Compare only the replicas of this group
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Replace the state of a replica that differs with a copy from a server that you choose
-    Rebuild {
-        /// The server whose state is wrong: its address, or its id, such as n3
-        server: String,
-        /// The server whose state is right
-        #[arg(long, value_name = "SERVER")]
-        from: String,
-        /// Rebuild the replica of this group, and not that of the main group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
-        #[command(flatten)]
-        choice: Confirmation,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
-    },
-    /// Skip the command at which all replicas of a group have failed, for good. `status` shows its index
-    Skip {
-        /// The index of the command in the log
-        index: u64,
-        /// The command is in this group, and not in the main group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
-        #[command(flatten)]
-        choice: Confirmation,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
     },
     /// Show the contents of a server's log, or of a backup, and whether it is damaged. Changes nothing, so the server
     /// may be running
@@ -169,25 +119,21 @@ pub(crate) enum Command {
         /// The directory of a server, or a backup
         #[arg(value_name = "PATH")]
         path: PathBuf,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
     },
     /// Write the state of the whole cluster to a file on this machine. The cluster keeps working
     Backup {
-        /// The new file
+        /// The new file, a pipe, or - for the standard output
         file: PathBuf,
-        #[command(flatten)]
-        waiting: Spinner,
-        #[command(flatten)]
-        connection: Connection,
     },
     /// Start a new cluster from a backup: creates the directory of its first server
     Restore {
-        /// The file that `quorate backup` has written
+        /// The file that `quorate backup` has written, a pipe, or - for the standard input
         file: PathBuf,
         /// The new directory. It must be empty, or not exist yet
         directory: PathBuf,
+        /// Create the cluster even if the backup lacks groups. They begin empty
+        #[arg(long)]
+        accept_loss: bool,
     },
     /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair: shows what
     /// the remaining servers have, and creates a new cluster from it
@@ -202,8 +148,6 @@ pub(crate) enum Command {
         /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this
         #[arg(long, requires = "into")]
         accept_loss: bool,
-        #[command(flatten)]
-        choice: Confirmation,
     },
     /// Create the secret of a cluster, or derive that of an admin or a client from it
     #[command(subcommand)]
@@ -215,8 +159,67 @@ pub(crate) enum Command {
     },
 }
 
+/// The commands that have the cluster execute an operation.
+#[derive(Subcommand, Debug)]
+pub(crate) enum OperationCommand {
+    /// Make a read replica a voter, or wait until a server that is joining has become one
+    Promote {
+        /// The server's address, or its id, such as n3
+        server: String,
+    },
+    /// Make a voter a read replica, which serves reads and has no vote
+    Demote {
+        /// The server's address, or its id, such as n3
+        server: String,
+    },
+    /// Remove a server for good
+    Remove {
+        /// The server's address, or its id, such as n3
+        server: String,
+    },
+    /// Let a server, usually a new read replica, take the place of another one, and remove that one for good
+    Replace {
+        /// The address of the server to remove, or its id, such as n3
+        old: String,
+        /// The address or the id of the new server, which was started with `join` and `learner`
+        new: String,
+        /// Move only the replica of this group, from one server of the cluster to another
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+    },
+    /// Transfer leadership to another server
+    Transfer {
+        /// The server's address, or its id, such as n3
+        server: String,
+        /// Transfer the leadership of this group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+    },
+    /// Distribute the leaders of the groups evenly among the servers
+    BalanceLeaders,
+    /// Replace the state of a replica that differs with a copy from a server that you choose
+    Rebuild {
+        /// The server whose state is wrong: its address, or its id, such as n3
+        server: String,
+        /// The server whose state is right
+        #[arg(long, value_name = "SERVER")]
+        from: String,
+        /// Rebuild the replica of this group, and not that of the main group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+    },
+    /// Skip the command at which all replicas of a group have failed, for good. `status` shows its index
+    Skip {
+        /// The index of the command in the log
+        index: u64,
+        /// The command is in this group, and not in the main group
+        #[arg(long, value_name = "NAME")]
+        group: Option<String>,
+    },
+}
+
 /// Checks an address, so that a missing port is reported before anything is sent.
-pub(crate) fn address(text: &str) -> Result<String, String> {
+fn address(text: &str) -> Result<String, String> {
     let port =
         text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
     match port {
@@ -225,8 +228,13 @@ pub(crate) fn address(text: &str) -> Result<String, String> {
     }
 }
 
+fn cluster_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16)
+        .map_err(|_| "write the 16 hexadecimal digits that `quorate status` shows".to_owned())
+}
+
 /// Parses a time such as `30s` or `5m`.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+fn duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text).map_err(|_| "write it as in 30s, 5m or 2h".to_owned())
 }
 

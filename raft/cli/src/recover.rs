@@ -7,7 +7,8 @@ use quorate::recovery::{Plan, inspect};
 
 use crate::{
     failure::Failure,
-    terminal::{confirm::Confirmation, output, progress},
+    options::Options,
+    terminal::{confirm, print, progress_bar},
 };
 
 const WARNING: &str = "\n\
@@ -19,29 +20,28 @@ nothing was changed, because a recovery from these directories loses data. Check
 To create a new cluster without the lost data, use --into DIRECTORY --accept-loss";
 
 pub(crate) fn run(
+    options: &Options,
     survivors: &[PathBuf],
     into: Option<&Path>,
     accept_loss: bool,
-    choice: Confirmation,
 ) -> Result<(), Failure> {
     let reports = survivors.iter().map(inspect).collect::<Result<Vec<_>, _>>().map_err(Failure::of)?;
-    reports.iter().try_for_each(|report| output::line(format_args!("{report}\n")))?;
+    reports.iter().try_for_each(|report| print(format_args!("{report}\n")))?;
     let plan = Plan::of(reports).map_err(Failure::of)?;
-    output::line(&plan)?;
+    print(&plan)?;
     if plan.has_loss() && !accept_loss {
-        output::line(LOSS)?;
-        return Err(Failure::Wrong);
+        print(LOSS)?;
+        return Err(Failure::Unhealthy);
     }
     let Some(into) = into else {
-        return output::line(
-            "\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY",
-        );
+        return print("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
     };
-    choice.confirm(
+    confirm(
+        options,
         WARNING,
         "Are all servers of the old cluster stopped, and do you accept the losses in the table?",
     )?;
-    let bar = progress::bar("{bar:40} {pos} of {len} groups ({eta} left)");
+    let bar = progress_bar("{bar:40} {pos} of {len} groups ({eta} left)");
     let plan = if accept_loss { plan.accept_loss() } else { plan };
     let made = plan.execute(into, |done, of| {
         bar.set_length(of as u64);
@@ -49,10 +49,8 @@ pub(crate) fn run(
     });
     bar.finish_and_clear();
     made.map_err(Failure::of)?;
-    output::line(next_steps(into))?;
-    output::line(
-        "\nKeep the old directories until the new cluster works, but do not start a server with them.",
-    )
+    print(next_steps(into))?;
+    print("\nKeep the old directories until the new cluster works, but do not start a server with them.")
 }
 
 /// Returns instructions for the directory of a new cluster's first server.

@@ -13,7 +13,7 @@ use clap::{
 };
 use quorate::transport::tcp::{Role, Secret};
 
-use crate::{failure::Failure, terminal::output};
+use crate::{failure::Failure, terminal::print};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum SecretCommand {
@@ -55,10 +55,7 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
             format!("cannot write {name}: {error}")
         })
     })?;
-    output::line(format_args!(
-        "Wrote {name}. Copy it to each {} over a secure connection.",
-        secret.role().name()
-    ))
+    print(format_args!("Wrote {name}. Copy it to each {} over a secure connection.", secret.role().name()))
 }
 
 fn write(path: &Path, secret: &Secret) -> io::Result<()> {

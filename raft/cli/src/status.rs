@@ -11,11 +11,8 @@ use serde_json::json;
 use crate::{
     cluster::Cluster,
     failure::Failure,
-    skip::failed_commands,
-    terminal::{
-        output,
-        table::{Table, age, bytes, number, or_unknown},
-    },
+    table::{Table, age, bytes, number, or_unknown},
+    terminal::{print, print_json},
 };
 
 pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
@@ -28,23 +25,23 @@ pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
         status["leader"] = json!(leader);
         status["summary"] = json!(health.to_string());
         status["servers"] = cluster.json();
-        output::json(&status)?;
+        print_json(&status)?;
     } else {
-        output::line(format_args!("{}\n{health}\n", cluster.headline()))?;
-        output::line(table(&cluster, &health))?;
+        print(format_args!("{}\n{health}\n", cluster.headline()))?;
+        print(table(&cluster, &health))?;
         if cluster.reports().any(|report| report.replicas_without_digest > 0) {
-            output::line(
+            print(
                 "\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them",
             )?;
         }
         if !problems.is_empty() || !notices.is_empty() {
-            output::line("")?;
+            print("")?;
         }
-        problems.iter().try_for_each(|problem| output::line(format_args!("! {problem}")))?;
-        failed_commands(&cluster).iter().try_for_each(|command| output::line(format_args!("  {command}")))?;
-        notices.iter().try_for_each(|notice| output::line(format_args!("notice: {notice}")))?;
+        problems.iter().try_for_each(|problem| print(format_args!("! {problem}")))?;
+        cluster.failed_commands().iter().try_for_each(|command| print(format_args!("  {command}")))?;
+        notices.iter().try_for_each(|notice| print(format_args!("notice: {notice}")))?;
     }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::Wrong) }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Unhealthy) }
 }
 
 fn table(cluster: &Cluster, health: &Health) -> Table {
@@ -77,7 +74,7 @@ fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 11
         reported(|report| number(report.applied)),
         or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number)),
         reported(|report| bytes(report.disk.log_bytes)),
-        reported(|report| bytes(report.disk.free_bytes)),
+        reported(|report| or_unknown(report.disk.free_bytes.map(bytes))),
         reported(|report| age(Duration::from_millis(report.uptime_ms))),
         reported(|report| report.library_version.clone()),
         reported(|report| version(report.state_version, report.known_state_version)),

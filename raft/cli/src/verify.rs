@@ -1,10 +1,10 @@
-//! `quorate verify` and `quorate rebuild`: find replicas whose states differ, and repair them.
+//! `quorate verify`: finds replicas whose states differ.
 
 use quorate::{client::Admin, server::Comparison};
 
 use crate::{
     failure::Failure,
-    terminal::{confirm::Confirmation, output, progress::Spinner},
+    terminal::{print, print_json},
 };
 
 pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), Failure> {
@@ -13,11 +13,11 @@ pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), 
         None => admin.verify()?,
     };
     if json {
-        output::json(&comparisons)?;
+        print_json(&comparisons)?;
     } else {
-        print(&comparisons)?;
+        print_comparisons(&comparisons)?;
     }
-    if comparisons.iter().all(is_verified) { Ok(()) } else { Err(Failure::Wrong) }
+    if comparisons.iter().all(is_verified) { Ok(()) } else { Err(Failure::Unhealthy) }
 }
 
 /// Returns whether all replicas are known to be equal. A single replica has nothing to differ from.
@@ -27,38 +27,23 @@ fn is_verified(comparison: &Comparison) -> bool {
 }
 
 /// Prints the groups that need attention, and only counts the others, because there may be thousands.
-fn print(comparisons: &[Comparison]) -> Result<(), Failure> {
+fn print_comparisons(comparisons: &[Comparison]) -> Result<(), Failure> {
     let (verified, others): (Vec<_>, Vec<_>) = comparisons.iter().partition(|it| is_verified(it));
     let (equal, alone): (Vec<_>, Vec<_>) = verified.into_iter().partition(|it| it.unchecked.is_empty());
     match equal[..] {
         [] => {}
-        [comparison] => output::line(comparison)?,
-        _ => output::line(format_args!("the replicas of {} groups are equal", equal.len()))?,
+        [comparison] => print(comparison)?,
+        _ => print(format_args!("the replicas of {} groups are equal", equal.len()))?,
     }
     if !alone.is_empty() {
-        output::line(format_args!("groups with only one replica, which were not compared: {}", alone.len()))?;
+        print(format_args!("groups with only one replica, which were not compared: {}", alone.len()))?;
     }
-    others.iter().try_for_each(|comparison| output::line(format_args!("! {comparison}")))?;
+    others.iter().try_for_each(|comparison| print(format_args!("! {comparison}")))?;
     if others.iter().any(|comparison| comparison.differs()) {
-        output::line(
+        print(
             "\nCorrect what is not deterministic in the state machine. Then choose a server whose state is right, and run\n\
              `quorate rebuild SERVER --from RIGHT [--group NAME]` for each server with another state",
         )?;
     }
     Ok(())
-}
-
-pub(crate) fn rebuild(
-    admin: &Admin,
-    group: Option<&str>,
-    [server, from]: [&str; 2],
-    choice: &Confirmation,
-    waiting: &Spinner,
-) -> Result<(), Failure> {
-    let of = group.map_or_else(|| "the main group".to_owned(), |group| format!("the group {group}"));
-    let replica = format!("the replica of {of} on {server}");
-    let consequences = format!("The state of {replica} will be lost, and replaced by a copy from {from}.");
-    choice.confirm(&consequences, &format!("Rebuild {server}?"))?;
-    waiting.for_end_of(admin.rebuild(group, server, from), &format!("rebuilding {replica}"), || None)?;
-    output::line(format_args!("rebuilt {replica} from {from}"))
 }

@@ -1,20 +1,19 @@
-//! Backups of a cluster. A backup is a single file with the whole state, from which a new cluster can be started.
+//! Backups of a cluster. A backup is a tar file with the whole state, from which a new cluster can be started.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use quorate::{Replicated, Server, backup};
+//! use quorate::{Replicated, Server, backup::Backup};
 //!
 //! # fn example<R: Replicated>(server: &Server<R>) -> Result<(), Box<dyn std::error::Error>> {
 //! // On any server, while the cluster works.
 //! server.backup("queue.backup").wait(Duration::from_secs(600))?;
 //!
-//! // Anywhere. This has read all of the file, and checked it.
-//! let backup = backup::open("queue.backup")?;
-//! println!("{backup}");
+//! // Anywhere. This reads all of the file, and checks it.
+//! println!("{}", Backup::open("queue.backup")?.verify()?);
 //!
 //! // On the first server of a new cluster, before that is started.
-//! backup.restore("data/1", |_| {})?;
+//! Backup::open("queue.backup")?.restore("data/1", |_| {})?;
 //! # Ok(())
 //! # }
 //! ```
@@ -23,215 +22,186 @@
 //! `docs/backup-format.md` specifies the file format.
 
 mod error;
-mod records;
-mod summary;
+mod manifest;
+mod output;
+mod stream;
+mod tar;
 #[cfg(test)]
 mod tests;
-mod writer;
 
 use std::{
     fmt,
-    io::{self, BufReader, Read},
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 pub use self::{
     error::BackupError,
-    summary::{ClusterSummary, GroupSummary, Progress, Summary},
+    manifest::{GroupManifest, Manifest, Progress},
 };
 use self::{
-    records::{HEADER_BYTES, Kind, PREFIX_BYTES, RecordError, Records},
-    summary::Contents,
+    error::ReadError,
+    stream::{BackupReader, Kind},
 };
 pub(crate) use self::{
-    summary::Missing,
-    writer::{BackupWriter, Failure, copy, save},
+    output::Output,
+    stream::{BackupWriter, CopyError, copy},
 };
 use crate::{
-    consensus::{EntryId, SnapshotWriter},
+    consensus::EntryId,
     data_dir::{Predecessor, RestoredCluster, read_metadata},
-    env::{file_system, fs::File, sync::Mutex},
+    env::{file_system, fs, sync::Mutex},
+    group::GroupId,
 };
 
-/// A complete backup file, which was verified when it was opened. Its `Display` implementation prints the contents as a
-/// table.
-#[derive(Debug)]
+/// The name of a backup without a path, for errors.
+const STREAM: &str = "(stream)";
+
+/// A backup that has not been read yet. It is read once, from its first byte to its last, so it may come from a pipe.
+#[must_use = "only `verify` and `restore` read the backup"]
 pub struct Backup {
     path: PathBuf,
-    summary: Summary,
-    /// The position of each group's state.
-    places: Vec<Place>,
-}
-
-/// A position between two records of the file.
-#[derive(Clone, Copy, Debug)]
-struct Place {
-    offset: u64,
-    /// The checksum of the record before it.
-    chain: u32,
-}
-
-/// Opens a backup and verifies all of its checksums. The server that has written it has verified that its program can
-/// decode the states in it.
-///
-/// # Errors
-/// Returns [`BackupError::Damaged`] if any part of the file is missing or has changed.
-pub fn open(path: impl AsRef<Path>) -> Result<Backup, BackupError> {
-    let path = path.as_ref().to_owned();
-    let scanned = File::open(&path).map_err(RecordError::from).and_then(|file| scan(BufReader::new(file)));
-    match scanned {
-        Ok((summary, places)) => Ok(Backup { path, summary, places }),
-        Err(error) => Err(failed(&path, error)),
-    }
-}
-
-/// Reads a whole backup. Returns its summary, and the position of each group's state.
-fn scan(stream: impl Read) -> Result<(Summary, Vec<Place>), RecordError> {
-    let mut records = Records::open(stream)?;
-    let (mut contents, mut offset, mut places) = (Contents::default(), PREFIX_BYTES as u64, Vec::new());
-    while !contents.is_complete() {
-        let (kind, content) = records.next()?;
-        contents.add(kind, &content)?;
-        offset += (HEADER_BYTES + content.len()) as u64;
-        match kind {
-            Kind::Group => places.push(Place { offset, chain: records.chain() }),
-            Kind::Missing => drop(places.pop()),
-            Kind::Cluster | Kind::State | Kind::Complete | Kind::End => {}
-        }
-    }
-    if !records.is_at_end()? {
-        return Err(RecordError::Damaged("something follows its end"));
-    }
-    let mut summary = contents.into_summary();
-    let mut groups: Vec<_> = summary.groups.into_iter().zip(places).collect();
-    groups.sort_by_key(|(group, _)| group.group);
-    (summary.groups, places) = groups.into_iter().unzip();
-    Ok((summary, places))
+    input: Box<dyn Read + Send>,
+    accepts_loss: bool,
 }
 
 impl Backup {
-    /// Returns a summary of the contents.
-    #[must_use]
-    pub fn summary(&self) -> &Summary {
-        &self.summary
+    /// Opens a file, a pipe or a device.
+    ///
+    /// # Errors
+    /// [`BackupError::File`] if it cannot be opened.
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
+        let path = path.as_ref().to_owned();
+        let input = fs::open_stream(&path).map_err(|error| ReadError::Io(error).of(path.clone()))?;
+        Ok(Self { path, input, accepts_loss: false })
+    }
+
+    /// Returns the backup that `input` will provide.
+    pub fn from_reader(input: impl Read + Send + 'static) -> Self {
+        Self { path: STREAM.into(), input: Box::new(input), accepts_loss: false }
+    }
+
+    /// Allows a [restore](Self::restore) although groups are [missing](Manifest::missing). They begin with the initial state of
+    /// the program.
+    pub fn accept_loss(self) -> Self {
+        Self { accepts_loss: true, ..self }
+    }
+
+    /// Reads the whole backup, and verifies its hashes. The server that has written it has verified that its program can decode
+    /// the states in it.
+    ///
+    /// # Errors
+    /// [`BackupError::Damaged`] if any part of the backup is missing or has changed.
+    pub fn verify(self) -> Result<Manifest, BackupError> {
+        let mut reader = BackupReader::new(self.input);
+        while reader.next().map_err(|error| error.of(self.path.clone()))?.0 != Kind::Manifest {}
+        Ok(reader.contents.manifest)
     }
 
     /// Creates the directory of the first server of a new cluster, which continues with the state in this backup. The
-    /// directory `into` must be empty, or not exist.
+    /// directory `into` must be empty, or not exist. `progress` is called for each part that was read.
     ///
     /// Start a [`Server`](crate::Server) with this directory, and let other servers with empty directories
-    /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. If the restore
-    /// fails or is interrupted, no server can be started with the directory, and you can repeat the restore. Groups that
-    /// are [missing](Summary::missing) begin with the initial state of the program.
+    /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. No server can be started
+    /// with the directory until the whole backup is verified. If the restore fails or is interrupted, you can repeat it.
     ///
     /// # Errors
-    /// Returns a [`BackupError`] if the file has changed since it was opened, or if the directory cannot be written.
+    /// [`BackupError`] if the backup is damaged, if it [lacks groups](Self::accept_loss), or if the directory cannot be written.
     pub fn restore(
-        &self,
+        self,
         into: impl AsRef<Path>,
         progress: impl FnMut(Progress) + Send + 'static,
-    ) -> Result<(), BackupError> {
-        let predecessor = self.predecessor()?;
-        let mut successor = RestoredCluster::begin(file_system(), into.as_ref(), predecessor)?;
-        let groups_total = self.places.len() as u64;
-        let meter =
-            Arc::new(Mutex::new(Meter { at: Progress { groups_total, ..Progress::default() }, progress }));
-        for (group, place) in self.summary.groups.iter().zip(&self.places) {
-            let (path, place, meter) = (self.path.clone(), *place, Arc::clone(&meter));
-            let write: SnapshotWriter = Box::new(move |output| {
-                meter.lock().advance(|at| at.groups += 1);
-                let mut state = State::open(&path, place)?;
-                while let Some(piece) = state.next()? {
-                    output.write_all(&piece)?;
-                    meter.lock().advance(|at| at.bytes += piece.len() as u64);
-                }
-                Ok(())
-            });
-            successor.add_group(group.group, EntryId::new(group.term, group.index), write)?;
+    ) -> Result<Manifest, BackupError> {
+        let (reader, progress) = (BackupReader::new(self.input), Box::new(progress));
+        let groups = Arc::new(Mutex::new(Groups { reader, progress, next: Ok((Kind::Cluster, Vec::new())) }));
+        let restored = restore_groups(&groups, &self.path, into.as_ref());
+        let groups = &mut *groups.lock();
+        // An error of the backup has caused any other.
+        std::mem::replace(&mut groups.next, Err(ReadError::CHANGED)).map_err(|error| error.of(self.path))?;
+        let (restored, manifest) = (restored?, std::mem::take(&mut groups.reader.contents.manifest));
+        if manifest.missing().next().is_some() && !self.accepts_loss {
+            return Err(BackupError::Loss(manifest.list_missing()));
         }
-        successor.finish()?;
-        Ok(())
-    }
-
-    /// Returns the data about the old cluster that the new one needs.
-    fn predecessor(&self) -> Result<Predecessor, BackupError> {
-        let failed = |error| failed(&self.path, error);
-        let first = self.places.first().ok_or_else(|| failed(RecordError::Damaged("it has no metadata")))?;
-        let mut state = State::open(&self.path, *first).map_err(|error| failed(error.into()))?;
-        let metadata = read_metadata(&mut state)
-            .map_err(|error| BackupError::Damaged { path: self.path.clone(), reason: error.to_string() })?;
-        Ok(Predecessor { cluster: self.summary.cluster.cluster, free_node: metadata.members.free_node() })
+        restored.finish()?;
+        Ok(manifest)
     }
 }
 
-impl fmt::Display for Backup {
+impl fmt::Debug for Backup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.summary.fmt(f)
+        f.debug_struct("Backup").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
-fn failed(path: &Path, error: RecordError) -> BackupError {
-    let path = path.to_owned();
-    match error {
-        RecordError::Io(source) => BackupError::File { path, source },
-        RecordError::NoBackup | RecordError::Version(_) | RecordError::Damaged(_) => {
-            BackupError::Damaged { path, reason: error.to_string() }
+/// Writes the states into the directory `into`, until the backup ends or cannot be read.
+fn restore_groups(
+    groups: &Arc<Mutex<Groups>>,
+    path: &Path,
+    into: &Path,
+) -> Result<RestoredCluster, BackupError> {
+    let damaged = |reason| BackupError::Damaged { path: path.to_owned(), reason };
+    // The metadata come first, because the ids of the new replicas depend on them.
+    let (first, mut metadata) = (groups.lock().next_group(), Vec::new());
+    let first = first
+        .filter(|(group, _)| *group == GroupId::METADATA && groups.lock().copy_state(&mut metadata).is_ok());
+    let (_, last) = first.ok_or_else(|| damaged("it has no metadata".to_owned()))?;
+    let members = read_metadata(&mut &metadata[..]).map_err(|error| damaged(error.to_string()))?.members;
+    let cluster = groups.lock().reader.contents.manifest.cluster;
+    let mut restored =
+        RestoredCluster::begin(file_system(), into, Predecessor { cluster, free_node: members.free_node() })?;
+    restored.add_group(GroupId::METADATA, last, Box::new(move |output| output.write_all(&metadata)))?;
+    let next_group = || groups.lock().next_group();
+    while let Some((group, last)) = next_group() {
+        let source = Arc::clone(groups);
+        let added = restored.add_group(group, last, Box::new(move |output| source.lock().copy_state(output)));
+        if !matches!(groups.lock().next, Ok((Kind::Error, _))) {
+            added?;
         }
     }
+    Ok(restored)
 }
 
-/// Reports the progress of a restore.
-struct Meter<P> {
-    at: Progress,
-    progress: P,
+/// Reads a backup group by group.
+struct Groups {
+    reader: BackupReader<Box<dyn Read + Send>>,
+    progress: Box<dyn FnMut(Progress) + Send>,
+    /// The member that was read last, and has not been used yet.
+    next: Result<(Kind, Vec<u8>), ReadError>,
 }
 
-impl<P: FnMut(Progress)> Meter<P> {
-    fn advance(&mut self, by: impl FnOnce(&mut Progress)) {
-        by(&mut self.at);
-        (self.progress)(self.at);
-    }
-}
-
-/// Reads the state of one group, and verifies it again.
-struct State {
-    records: Records<BufReader<File>>,
-    piece: Vec<u8>,
-    /// The number of bytes of the current piece that were already returned.
-    taken: usize,
-}
-
-impl State {
-    fn open(path: &Path, place: Place) -> io::Result<Self> {
-        let mut file = File::open(path)?;
-        file.set_position(place.offset);
-        Ok(Self { records: Records::resume(BufReader::new(file), place.chain), piece: Vec::new(), taken: 0 })
+impl Groups {
+    fn advance(&mut self) {
+        self.next = self.reader.next().map(|(kind, _, content)| (kind, content));
+        (self.progress)(self.reader.contents.progress);
     }
 
-    /// Returns the next piece, or `None` at the end.
-    fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
-        match self.records.next() {
-            Ok((Kind::State, piece)) => Ok(Some(piece)),
-            Ok((Kind::Complete, _)) => Ok(None),
-            Ok(_) => Err(io::Error::other("the backup file has changed since it was opened")),
-            Err(RecordError::Io(error)) => Err(error),
-            Err(error) => Err(io::Error::other(error)),
+    /// Returns the next group with the last entry in its state, or `None` at the end and after an error.
+    fn next_group(&mut self) -> Option<(GroupId, EntryId)> {
+        while !matches!(self.next, Ok((Kind::Group | Kind::Manifest, _)) | Err(_)) {
+            self.advance();
         }
+        let group = self
+            .reader
+            .contents
+            .manifest
+            .groups
+            .last()
+            .filter(|_| matches!(self.next, Ok((Kind::Group, _))))?;
+        let group = (group.id, EntryId::new(group.term, group.index));
+        self.advance();
+        Some(group)
     }
-}
 
-impl Read for State {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.taken == self.piece.len() {
-            match self.next()? {
-                Some(piece) => (self.piece, self.taken) = (piece, 0),
-                None => return Ok(0),
+    /// Copies the state of the current group. Fails if that is incomplete.
+    fn copy_state(&mut self, output: &mut dyn Write) -> io::Result<()> {
+        loop {
+            match &self.next {
+                Ok((Kind::State, part)) => output.write_all(part)?,
+                Ok((Kind::Group | Kind::Manifest, _)) => return Ok(()),
+                Ok(_) | Err(_) => return Err(io::ErrorKind::InvalidData.into()),
             }
+            self.advance();
         }
-        let read = self.piece[self.taken..].len().min(buffer.len());
-        buffer[..read].copy_from_slice(&self.piece[self.taken..self.taken + read]);
-        self.taken += read;
-        Ok(read)
     }
 }

@@ -1,54 +1,134 @@
-//! Tests that backups are read as they were written, and that damaged files are refused.
+//! Tests that backups are read as they were written, and that damaged ones are refused.
 
-use std::fs;
+use std::{fs, io::Cursor, os::unix::fs::symlink};
 
 use tempfile::TempDir;
 
-use super::*;
-use crate::GroupId;
+use super::{stream::PART_BYTES, *};
+use crate::{
+    Server,
+    data_dir::{example, initial_snapshot},
+    logging::discard,
+    sessions::SystemState,
+};
 
-fn cluster() -> ClusterSummary {
-    ClusterSummary { cluster: 7, clock_ms: 1_700_000_000_000, groups: 2, ..ClusterSummary::default() }
+fn cluster() -> Manifest {
+    Manifest { cluster: 7, clock_ms: 1_700_000_000_000, ..Manifest::default() }
 }
 
-fn group(id: u32, name: &str) -> GroupSummary {
-    let name = name.to_owned();
-    GroupSummary { group: GroupId(id), name, index: 9, term: 2, ..GroupSummary::default() }
+fn group(id: u32, name: &str) -> GroupManifest {
+    GroupManifest { id: GroupId(id), name: name.to_owned(), index: 9, term: 2, ..GroupManifest::default() }
 }
 
-/// Returns a stream of another server, with a group whose state cannot be written to its end, and with one that can.
+/// Returns the stream of another server, with a group whose state cannot be written to its end, and with one that can.
 fn stream() -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut stream = BackupWriter::of_groups(&mut bytes).unwrap();
-    let fail = |output: &mut dyn io::Write| {
+    let mut stream = BackupWriter::begin(&mut bytes, &Manifest::default()).unwrap();
+    let fail = |output: &mut dyn Write| {
         output.write_all(b"the first half").and_then(|()| output.flush())?;
         Err(io::Error::other("it cannot be encoded"))
     };
-    stream.add_group(&group(2, "payments"), fail).unwrap();
-    stream.add_group(&group(1, "orders"), |output| output.write_all(b"paint the fence")).unwrap();
+    stream.add_group(&group(1, ""), fail).unwrap();
+    stream.add_group(&group(2, "orders"), |output| output.write_all(b"paint the fence")).unwrap();
     stream.finish().unwrap();
     bytes
 }
 
-/// Returns a small backup, in which a group is missing.
+/// Returns a small backup, in which the main group is missing.
 fn small() -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut backup = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
+    let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));
+    backup.add_group(&group(0, "(metadata)"), metadata).unwrap();
     backup.copy_groups(&stream()[..]).unwrap();
-    backup.add_group(&group(0, ""), |output| output.write_all(b"main")).unwrap();
-    assert_eq!(backup.finish().unwrap().keys().collect::<Vec<_>>(), ["payments"]);
+    assert_eq!(backup.finish().unwrap().missing().count(), 1);
     bytes
+}
+
+fn backup(bytes: &[u8]) -> Backup {
+    Backup::from_reader(Cursor::new(bytes.to_vec()))
 }
 
 #[test]
 fn a_source_or_an_output_that_fails_is_an_error_and_no_missing_group() {
-    let stream = stream();
-    let copied = BackupWriter::of_groups(Vec::new()).unwrap().copy_groups(&stream[..stream.len() - 20]);
-    assert!(matches!(copied, Err(Failure::Source(_))));
-    let mut room = [0; 1000];
-    let mut backup = BackupWriter::of_groups(&mut room[..]).unwrap();
-    assert!(backup.add_group(&group(0, ""), |output| output.write_all(&[7; 1000])).is_err());
-    assert!(backup.missing().is_empty());
+    let (stream, mut sink) = (stream(), io::sink());
+    let copied =
+        BackupWriter::begin(&mut sink, &cluster()).unwrap().copy_groups(&stream[..stream.len() - 20]);
+    assert!(matches!(copied, Err(CopyError::Source(_))));
+    let mut room = &mut [0; 3_000][..];
+    let mut backup = BackupWriter::begin(&mut room, &cluster()).unwrap();
+    assert!(backup.add_group(&group(0, ""), |output| output.write_all(&[7; 1_000])).is_err());
+    assert_eq!(backup.manifest().missing().count(), 0);
+}
+
+#[test]
+fn a_backup_tells_what_it_contains() {
+    let manifest = backup(&small()).verify().unwrap();
+    let orders = &manifest.groups[2];
+    assert_eq!((&orders.name[..], orders.bytes, orders.blake2b.len()), ("orders", 15, 128));
+    let text = manifest.to_string();
+    assert!(text.ends_with("! the state of the main group is missing: it cannot be encoded"), "{text}");
+    assert!(text.starts_with("cluster 0000000000000007, backed up at 2023-11-14T22:13:20Z"), "{text}");
+    assert!(Manifest { clock_ms: u64::MAX, ..manifest }.to_string().contains("9999"));
+}
+
+#[test]
+fn every_changed_byte_is_noticed() {
+    let mut bytes = stream();
+    for at in 0..bytes.len() {
+        for bit in [0x01, 0x80] {
+            bytes[at] ^= bit;
+            assert!(backup(&bytes).verify().is_err(), "byte {at}");
+            bytes[at] ^= bit;
+        }
+    }
+    backup(&bytes).verify().unwrap();
+}
+
+#[test]
+fn every_truncation_and_every_addition_is_noticed() {
+    let bytes = stream();
+    for length in 0..bytes.len() {
+        let error = backup(&bytes[..length]).verify().unwrap_err().to_string();
+        assert!(error.contains("cannot be restored: it is cut short"), "{length} bytes: {error}");
+    }
+    assert!(backup(&[&bytes[..], &[0]].concat()).verify().is_err());
+}
+
+#[test]
+fn large_states_are_cut_into_parts_whose_order_is_checked() {
+    let mut bytes = Vec::new();
+    let mut writer = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
+    writer.add_group(&group(0, ""), |output| output.write_all(&vec![7; 2 * PART_BYTES + 1])).unwrap();
+    writer.finish().unwrap();
+    let mut reader = BackupReader::new(&bytes[..]);
+    let members = [(); 6].map(|()| reader.next().unwrap());
+    let parts = members[2..5].iter().map(|(_, name, content)| (&name[..], content.len()));
+    assert!(parts.eq([
+        ("0/state.00000000", PART_BYTES),
+        ("0/state.00000001", PART_BYTES),
+        ("0/state.00000002", 1)
+    ]));
+    bytes[2_048..][..2 * (512 + PART_BYTES)].rotate_left(512 + PART_BYTES);
+    assert!(backup(&bytes).verify().unwrap_err().to_string().contains("not in the right order"));
+}
+
+#[test]
+fn a_directory_cannot_be_started_until_the_manifest_is_checked_and_the_loss_accepted() {
+    let (directory, bytes) = (tempfile::tempdir().unwrap(), small());
+    let start = || Server::open(directory.path()).logger(discard()).start(());
+    let mut changed = bytes.clone();
+    changed[bytes.windows(5).position(|word| word == b"fence").unwrap()] = b'p';
+    for damaged in [&changed[..], &bytes[..bytes.len() - 1]] {
+        let error = backup(damaged).accept_loss().restore(directory.path(), |_| {}).unwrap_err();
+        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+        start().unwrap_err();
+    }
+    let error = backup(&bytes).restore(directory.path(), |_| {}).unwrap_err();
+    assert!(matches!(&error, BackupError::Loss(groups) if groups.contains("the main group")), "{error}");
+    start().unwrap_err();
+    backup(&bytes).accept_loss().restore(directory.path(), |_| {}).unwrap();
+    start().unwrap().call(()).unwrap();
 }
 
 fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
@@ -58,109 +138,69 @@ fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
     (directory, path)
 }
 
-#[test]
-fn a_backup_tells_what_it_contains_and_gives_it_back() {
-    let (_directory, path) = file(&small());
-    let backup = open(&path).unwrap();
-    let groups = &backup.summary().groups;
-    let found: Vec<_> =
-        groups.iter().map(|group| (group.group.0, group.name.as_str(), group.bytes)).collect();
-    assert_eq!(found, [(0, "", 4), (1, "orders", 15)]);
-    let text = backup.to_string();
-    assert!(text.ends_with("! the group payments is missing: it cannot be encoded"), "{text}");
-    assert!(text.starts_with("cluster 0000000000000007, backed up at 2023-11-14T22:13:20Z"), "{text}");
-    let states =
-        backup.places.iter().map(|place| io::read_to_string(State::open(&path, *place).unwrap()).unwrap());
-    assert_eq!(states.collect::<Vec<_>>(), ["main", "paint the fence"]);
-}
-
-#[test]
-fn every_changed_byte_is_noticed() {
-    let mut bytes = small();
-    for at in 0..bytes.len() {
-        for bit in [0x01, 0x80] {
-            bytes[at] ^= bit;
-            assert!(scan(&bytes[..]).is_err(), "byte {at}");
-            bytes[at] ^= bit;
-        }
-    }
-    assert!(scan(&bytes[..]).is_ok());
-}
-
-#[test]
-fn every_truncation_and_every_addition_is_noticed() {
-    let bytes = small();
-    for length in 0..bytes.len() {
-        assert!(scan(&bytes[..length]).is_err(), "{length} bytes");
-    }
-    assert!(scan(&[&bytes[..], &[0]].concat()[..]).is_err());
-    let (_directory, path) = file(&bytes[..bytes.len() - 1]);
-    let error = open(&path).unwrap_err().to_string();
-    assert!(error.contains("small.backup cannot be restored: it is cut short"), "{error}");
-}
-
-#[test]
-fn a_state_that_changes_after_the_check_is_not_given_out() {
-    let bytes = small();
-    let (_directory, path) = file(&bytes);
-    let backup = open(&path).unwrap();
-    let place = backup.places[1];
-    let mut damaged = bytes;
-    damaged[usize::try_from(place.offset).unwrap() + 14] ^= 1;
-    fs::write(&path, damaged).unwrap();
-    assert!(io::read_to_string(State::open(&path, place).unwrap()).is_err());
-}
-
-#[test]
-fn large_states_are_cut_into_pieces() {
-    let state = vec![7; 5 * records::PIECE_BYTES / 2];
-    let mut bytes = Vec::new();
-    let mut backup = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
-    backup
-        .add_group(&group(0, ""), |output| state.chunks(1000).try_for_each(|part| output.write_all(part)))
-        .unwrap();
-    backup.finish().unwrap();
-    assert!(bytes.len() < state.len() + 1000);
-    let (_directory, path) = file(&bytes);
-    let backup = open(&path).unwrap();
-    let mut read = Vec::new();
-    State::open(&path, backup.places[0]).unwrap().read_to_end(&mut read).unwrap();
-    assert!(read == state);
-}
-
 fn names(directory: &TempDir) -> Vec<PathBuf> {
     fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name().into()).collect()
+}
+
+fn save(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
+    let mut output = Output::create(path)?;
+    let written = output.write_all(bytes).map(|()| cluster());
+    output.finish(written.map_err(|_| "the connection is lost".to_owned()))
 }
 
 #[test]
 fn a_file_has_its_name_when_it_is_complete() {
     let (directory, path) = file(b"the backup of yesterday");
-    let stopped = save(&path, |output| {
-        output.write_all(&small()[..100]).unwrap();
-        output.flush().unwrap();
-        assert!(matches!(save(&path, |_| Ok(Missing::new())), Err(BackupError::InUse(_))), "one at a time");
-        Err(BackupError::NotTaken("the cluster has no leader".to_owned()))
-    });
+    let mut output = Output::create(&path).unwrap();
+    output.write_all(b"to").unwrap();
+    assert!(matches!(save(&path, b""), Err(BackupError::InUse(_))), "one at a time");
+    let stopped = output.finish(Err("the cluster has no leader".to_owned()));
     assert!(stopped.unwrap_err().to_string().contains("no leader"));
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
     assert_eq!(names(&directory), [PathBuf::from("small.backup")]);
 
     // The unfinished file of a process that was killed.
     fs::write(directory.path().join("small.backup.unfinished"), vec![7; 10_000]).unwrap();
-    save(&path, |output| Ok(output.write_all(b"today").map(|()| Missing::new()).unwrap())).unwrap();
+    save(&path, b"today").unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"today");
     assert_eq!(names(&directory), [PathBuf::from("small.backup")]);
+}
+
+#[test]
+fn a_file_can_begin_again_but_a_stream_only_while_it_is_empty() {
+    let (_directory, path) = file(b"");
+    let (mut file, mut stream) = (Output::create(&path).unwrap(), Output::of_stream(Box::new(io::sink())));
+    assert!(stream.rewind());
+    [&mut file, &mut stream].into_iter().for_each(|output| output.write_all(b"first").unwrap());
+    assert!(file.rewind() && !stream.rewind());
+    file.write_all(b"2nd").unwrap();
+    file.finish(Ok(cluster())).unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"2nd");
+}
+
+#[test]
+fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
+    let directory = tempfile::tempdir().unwrap();
+    let [latest, nightly, file] = ["latest", "nightly", "file"].map(|name| directory.path().join(name));
+    symlink("nightly", &latest).and_then(|()| symlink(&file, nightly)).unwrap();
+    for content in [b"one", b"two"] {
+        save(&latest, content).unwrap();
+        assert!(latest.is_symlink() && fs::read(&file).unwrap() == content);
+    }
 }
 
 #[test]
 fn a_backup_in_which_groups_are_missing_replaces_no_other() {
     let (directory, path) = file(b"the backup of yesterday");
     for (asked, written) in [("small.backup", "small.backup.incomplete"), ("new.backup", "new.backup")] {
-        let saved =
-            save(&directory.path().join(asked), |output| Ok(copy(&small()[..], output, |_| {}).unwrap()));
-        let error = saved.unwrap_err().to_string();
-        assert!(error.contains(&format!("{written} is incomplete")) && error.contains("payments"), "{error}");
-        assert_eq!(fs::read(directory.path().join(written)).unwrap(), small());
+        let mut output = Output::create(&directory.path().join(asked)).unwrap();
+        let manifest = copy(&stream()[..], &mut output, |_| {}).unwrap();
+        let error = output.finish(Ok(manifest)).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("{written} is incomplete")) && error.contains("main group"),
+            "{error}"
+        );
+        assert_eq!(fs::read(directory.path().join(written)).unwrap(), stream());
     }
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
 }
@@ -169,13 +209,8 @@ fn a_backup_in_which_groups_are_missing_replaces_no_other() {
 #[test]
 fn a_full_disk_ends_a_backup_and_is_named() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("small.backup");
-    std::os::unix::fs::symlink("/dev/full", directory.path().join("small.backup.unfinished")).unwrap();
-    let error = save(&path, |output| {
-        let written = copy(&small()[..], output, |_| {});
-        written.map_err(|_| BackupError::NotTaken("the connection is lost".to_owned()))
-    });
-    let error = error.unwrap_err().to_string();
+    symlink("/dev/full", directory.path().join("small.backup.unfinished")).unwrap();
+    let error = save(&directory.path().join("small.backup"), b"today").unwrap_err().to_string();
     assert!(error.contains("small.backup") && error.contains("No space left"), "{error}");
     assert_eq!(names(&directory), [] as [PathBuf; 0]);
 }

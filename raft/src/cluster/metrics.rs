@@ -40,7 +40,7 @@ impl MetricSource for ClusterMetrics {
         cluster.describe_comparisons(page);
         let disk = cluster.disk.lock().report;
         let help = "Free space on the disk with the server's data, updated every few seconds";
-        page.gauge("quorate_disk_free_bytes", help, disk.free_bytes);
+        disk.free_bytes.iter().for_each(|free| page.gauge("quorate_disk_free_bytes", help, *free));
         let help = "The size of the log's files, with its snapshots";
         page.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
         let tolerance = cluster.health().fault_tolerance;

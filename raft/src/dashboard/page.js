@@ -1,4 +1,3 @@
-
 // The time between two requests for new data, in milliseconds.
 const ROUND = 3000;
 
@@ -85,7 +84,7 @@ function showServers(view) {
       cell(3, number.format(report.committed)),
       cell(4, number.format(report.applied)),
       cell(5, bytes(report.disk.log_bytes), `in ${bytes(report.disk.allocated_bytes)} of files`),
-      cell(6, bytes(report.disk.free_bytes), report.disk.is_full ? "full" : ""),
+      cell(6, report.disk.free_bytes === null ? "unknown" : bytes(report.disk.free_bytes), report.disk.is_full ? "full" : ""),
       cell(7, isUp ? duration(report.uptime_ms) : "–", `version ${report.library_version}`),
     ];
   });

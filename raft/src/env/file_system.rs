@@ -119,7 +119,7 @@ pub trait FileSystem: Send + Sync + 'static {
     /// unlimited space.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns [`io::ErrorKind::Unsupported`] if the file system does not tell, or the error of the operating system.
     fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }
@@ -349,6 +349,10 @@ impl FileSystem for LocalFileSystem {
 
     fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
         let disk = rustix::fs::statvfs(directory)?;
+        if disk.f_blocks == 0 {
+            // Some file systems, such as ramfs, have no size.
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 

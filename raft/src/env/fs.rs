@@ -57,9 +57,10 @@ impl File {
         Ok(Some(Self { file, position: 0, _lock: Some(lock) }))
     }
 
-    /// Sets the offset of the next read or write.
-    pub fn set_position(&mut self, position: u64) {
-        self.position = position;
+    /// Deletes the contents, so that the next write begins the file again.
+    pub(crate) fn truncate(&mut self) -> io::Result<()> {
+        self.position = 0;
+        self.file.set_size(0)
     }
 
     /// Makes the contents and the attributes durable.
@@ -112,13 +113,30 @@ impl Write for File {
     }
 }
 
+/// Opens a file for reading. In production, this may also be a pipe or a device.
+pub(crate) fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
+    Ok(if simulated().is_some() { Box::new(File::open(path)?) } else { Box::new(fs::File::open(path)?) })
+}
+
+/// Opens a pipe or a device for writing. Returns `None` if `path` leads to a regular file, or to nothing.
+pub(crate) fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
+    if simulated().is_some() || fs::metadata(path).ok().is_none_or(|metadata| metadata.is_file()) {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(fs::File::options().write(true).open(path)?)))
+}
+
+/// Returns the path to which a symbolic link leads, even if nothing is there. Like Linux, this follows at most 40 links.
+pub(crate) fn follow_links(path: &Path) -> PathBuf {
+    let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    let paths = std::iter::successors(Some(path.to_owned()), follow);
+    paths.take(if simulated().is_some() { 1 } else { 41 }).last().unwrap_or_default()
+}
+
 /// Returns the contents of a file. In production, this may also be a pipe.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    if simulated().is_none() {
-        return fs::read(path);
-    }
     let mut contents = Vec::new();
-    File::open(path)?.read_to_end(&mut contents)?;
+    open_stream(path)?.read_to_end(&mut contents)?;
     Ok(contents)
 }
 

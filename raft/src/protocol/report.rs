@@ -132,8 +132,8 @@ pub struct DiskReport {
     pub log_bytes: u64,
     /// The size of the log's files. They are created with their full size in advance, so even an empty log has one segment.
     pub allocated_bytes: u64,
-    /// The free space on the disk.
-    pub free_bytes: u64,
+    /// The free space on the disk, or `None` if its file system does not tell.
+    pub free_bytes: Option<u64>,
     /// Whether the disk is full. A leader with a full disk refuses commands.
     pub is_full: bool,
 }

@@ -250,7 +250,8 @@ impl<R: State> Server<R> {
     ///
     /// The backup shows the server's own state and all [groups](Self::group) as they were at one instant after this call.
     /// For that, commands wait for a moment. It can be taken on any server. The file gets its final name only when all of
-    /// it is durable. If some groups cannot be saved, the others are, and the operation fails with their names: see [the
+    /// it is durable. Links are followed, and a pipe or a device is written to.
+    /// If some groups cannot be saved, the others are, and the operation fails with their names: see [the
     /// guide](crate::guide::recovery#take-a-backup-every-night).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let (cluster, path) = (Arc::clone(&self.cluster), crate::env::fs::absolute(path));

@@ -44,7 +44,7 @@ pub(crate) struct Room {
     pub(crate) used_bytes: u64,
     /// The size of the files, which are created with their full size in advance.
     pub(crate) allocated_bytes: u64,
-    pub(crate) free_bytes: u64,
+    pub(crate) free_bytes: Option<u64>,
 }
 
 impl DiskLog {
@@ -63,7 +63,7 @@ impl DiskLog {
         };
         let shared = &self.open.shared;
         let (allocated_bytes, free_bytes) =
-            (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes)?);
+            (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes));
         Some(Room { used_bytes: allocated_bytes.saturating_sub(unused_bytes), allocated_bytes, free_bytes })
     }
 

@@ -183,7 +183,7 @@ fn applied_by(test: &mut Test<'_>, id: u64) -> BTreeMap<u64, u64> {
 
 fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), backup::BackupError> {
     test.report.restores += 1;
-    backup::open(file)?.restore(test.servers.data(next), |_| {})
+    backup::Backup::open(file)?.restore(test.servers.data(next), |_| {}).map(drop)
 }
 
 fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), recovery::RecoveryError> {

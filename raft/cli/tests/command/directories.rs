@@ -166,3 +166,31 @@ fn a_new_cluster_begins_with_a_backup() {
     let damaged = run(Command::new(COMMAND).arg("inspect").arg(&file));
     assert!(damaged.code == 5 && damaged.output.contains("checksum"), "{damaged:?}");
 }
+
+/// Runs a script with the command as `$QUORATE`, in the cluster's directory.
+fn script(cluster: &Cluster, script: &str) -> Ran {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]).current_dir(cluster.data.path()).env("QUORATE", COMMAND);
+    run(shell.env("QUORATE_SERVER", &cluster.addresses[0]).env("QUORATE_SECRET_FILE", cluster.secret_file()))
+}
+
+#[test]
+fn backups_go_through_pipes() {
+    let cluster = Cluster::of(1);
+    for line in [
+        "$QUORATE backup - | $QUORATE restore - one",
+        "$QUORATE backup /dev/stdout | $QUORATE restore /dev/stdin two",
+        "mkfifo pipe; $QUORATE backup pipe & $QUORATE restore pipe three; wait $!; test -p pipe",
+    ] {
+        let ran = script(&cluster, line);
+        assert!(ran.code == 0 && ran.output.contains("What to do next"), "{line}: {ran:?}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_backup_can_be_checked_with_tar_and_b2sum() {
+    let ran = script(&Cluster::of(1), "$QUORATE backup - | tar x; cat 1/state.* | b2sum; cat manifest.json");
+    let (hash, manifest) = ran.output.split_once("  -\n").unwrap_or_else(|| panic!("{ran:?}"));
+    assert_eq!(serde_json::from_str::<serde_json::Value>(manifest).unwrap()["groups"][1]["blake2b"], hash);
+}

@@ -15,12 +15,13 @@ fn errors_say_what_to_do() {
     std::fs::write(&other, "fedcba9876543210fedcba9876543210").unwrap();
     let (secret, other) = (secret.to_str().unwrap(), other.to_str().unwrap());
     let nobody = &free_addresses(1)[0];
-    let cases: [(&[&str], i32, &str); 11] = [
+    let cases: [(&[&str], i32, &str); 12] = [
+        (&["remove", "n1", "--json"], 2, "leave out --json"),
         (&["status"], 2, "name a server of the cluster with --server"),
         (&["status", "--server", "10.0.0.1"], 2, "write it as host:port"),
         (&["status", "--server", nobody], 3, "nobody answers there"),
         (&["transfer", "n1", "--server", nobody], 3, "nobody answers there"),
-        (&["status", "--server", address], 3, "give all nodes of the cluster the same secret"),
+        (&["status", "--server", address], 3, "set `secret_file`"),
         (&["status", "--server", address, "--secret-file", other], 3, "secret"),
         (&["status", "--server", address, "--secret-file", "/nowhere"], 1, "/nowhere"),
         (&["transfer", "n7", "--server", address, "--secret-file", secret], 1, "n7"),

@@ -45,6 +45,16 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
     let backup = cluster.run(&["backup", cluster.data.path().join("backup").to_str().unwrap()]);
     assert!(backup.code == 1 && backup.errors.contains("the group shares is missing"), "{backup:?}");
 
+    let restore = |more: &[&str]| {
+        run(Command::new(COMMAND)
+            .current_dir(cluster.data.path())
+            .args(["restore", "backup", "new"])
+            .args(more))
+    };
+    let refused = restore(&[]);
+    assert!(refused.code == 5 && refused.output.contains("--accept-loss"), "{refused:?}");
+    assert_eq!(restore(&["--accept-loss"]).code, 0);
+
     let skip = |index: u64, more: &[&str]| cluster.run(&[&["skip", &index.to_string()], more].concat());
     let unasked = skip(index, &["--group", "shares"]);
     assert!(unasked.code == 2 && unasked.errors.contains("{\"among\":0}"), "{unasked:?}");

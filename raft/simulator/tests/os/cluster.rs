@@ -92,7 +92,7 @@ fn scenario(os: &Os) {
         let admin = Admin::builder(ADDRESSES).secret(secret()).connect();
         admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
         admin.backup("/backup", |_| {}).wait(60 * SECOND).unwrap();
-        backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
+        backup::Backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
     });
     restored.join().unwrap();
     assert_eq!(add(&ADDRESSES), (4, 40));

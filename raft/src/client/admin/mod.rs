@@ -7,7 +7,7 @@ mod remote;
 mod reports;
 mod verify;
 
-use std::{fmt, path::Path, sync::Arc, time::Duration};
+use std::{fmt, io::Write, path::Path, sync::Arc, time::Duration};
 
 pub(super) use self::remote::RemoteAdmin;
 pub(crate) use self::{
@@ -22,7 +22,7 @@ use super::{
     operation::{Operation, OperationError, Operations, spawn},
 };
 use crate::{
-    backup::Progress,
+    backup::{BackupError, Output, Progress},
     protocol::{Comparison, GroupOverview, ReplicaReport},
 };
 
@@ -227,10 +227,29 @@ impl Admin {
         path: impl AsRef<Path>,
         progress: impl FnMut(Progress) + Send + 'static,
     ) -> Operation {
-        let (remote, path) = (Arc::clone(&self.remote), crate::env::fs::absolute(path));
+        let path = crate::env::fs::absolute(path);
+        self.download(move || Output::create(&path), progress)
+    }
+
+    /// Like [`backup`](Self::backup), but writes to a stream, such as the standard output. The operation fails if the server fails
+    /// after the first byte. What was written then lacks its manifest, so it cannot be restored.
+    pub fn backup_to(
+        &self,
+        output: impl Write + Send + 'static,
+        progress: impl FnMut(Progress) + Send + 'static,
+    ) -> Operation {
+        self.download(|| Ok(Output::of_stream(Box::new(output))), progress)
+    }
+
+    fn download(
+        &self,
+        open: impl FnOnce() -> Result<Output, BackupError> + Send + 'static,
+        progress: impl FnMut(Progress) + Send + 'static,
+    ) -> Operation {
+        let remote = Arc::clone(&self.remote);
         spawn(move |obstacle| {
             obstacle.set("the backup is being downloaded");
-            remote.save_backup(&path, progress)
+            remote.save_backup(open, progress)
         })
     }
 }

@@ -84,7 +84,10 @@ impl Cluster {
         let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.context.server);
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
             let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
-            groups.retain(|group| self.is_placed_on(*group, server));
+            // A restore needs the metadata before all other groups.
+            groups.retain(|group| {
+                self.is_placed_on(*group, server) && (*group != GroupId::METADATA || server == own)
+            });
             let obstacles = if server == own || groups.is_empty() {
                 self.export_obstacles(&groups).await
             } else {

@@ -7,7 +7,7 @@ use std::{
 
 use super::TIMEOUT;
 use crate::{
-    backup::{BackupWriter, GroupSummary},
+    backup::{BackupWriter, GroupManifest, Manifest},
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::SnapshotWriter,
     group::GroupId,
@@ -20,7 +20,7 @@ use crate::{
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The copies of some states on this server. They stay as they are, while the groups go on.
-pub(super) struct Exports(Vec<(GroupSummary, SnapshotWriter)>);
+pub(super) struct Exports(Vec<(GroupManifest, SnapshotWriter)>);
 
 impl Cluster {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
@@ -70,7 +70,7 @@ impl Cluster {
         for (group, ticket) in tickets {
             let problem = match until(&mut end, ticket).await {
                 Some(Outcome::Applied(export)) => {
-                    exports.push((self.summary_of(group, &export), export.write));
+                    exports.push((self.manifest_of(group, &export), export.write));
                     continue;
                 }
                 Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
@@ -87,35 +87,35 @@ impl Cluster {
         let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
         exports.indexes().try_for_each(|(_, index)| output.write_all(&index.to_le_bytes()))?;
         output.flush()?;
-        let mut stream = BackupWriter::of_groups(output)?;
+        let mut stream = BackupWriter::begin(output, &Manifest::default())?;
         exports.add_to(&mut stream)?;
         stream.finish().map(drop)
     }
 
-    fn summary_of(&self, group: GroupId, export: &Export) -> GroupSummary {
-        GroupSummary {
+    fn manifest_of(&self, group: GroupId, export: &Export) -> GroupManifest {
+        GroupManifest {
             index: export.last.index.0,
             term: export.last.term.0,
             state_version: self.context.versions.active(group),
-            voters: export.membership.voters.incoming.nodes().iter().map(|node| node.0).collect(),
-            ..self.empty_summary(group)
+
+            ..self.empty_manifest(group)
         }
     }
 
-    /// Returns the summary of a group with nothing but its id and its name.
-    pub(super) fn empty_summary(&self, group: GroupId) -> GroupSummary {
-        GroupSummary { group, name: self.name_of(group), ..GroupSummary::default() }
+    /// Returns the manifest of a group with nothing but its id and its name.
+    pub(super) fn empty_manifest(&self, group: GroupId) -> GroupManifest {
+        GroupManifest { id: group, name: self.name_of(group), ..GroupManifest::default() }
     }
 }
 
 impl Exports {
     /// Returns the last index that each state contains.
     pub(super) fn indexes(&self) -> impl Iterator<Item = (GroupId, u64)> {
-        self.0.iter().map(|(summary, _)| (summary.group, summary.index))
+        self.0.iter().map(|(group, _)| (group.id, group.index))
     }
 
     /// Adds the states to a backup. The memory of each is freed when it is written.
-    pub(super) fn add_to(self, backup: &mut BackupWriter<impl Write>) -> io::Result<()> {
-        self.0.into_iter().try_for_each(|(summary, write)| backup.add_group(&summary, write))
+    pub(super) fn add_to(self, backup: &mut BackupWriter<'_>) -> io::Result<()> {
+        self.0.into_iter().try_for_each(|(group, write)| backup.add_group(&group, write))
     }
 }

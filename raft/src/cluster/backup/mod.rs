@@ -7,7 +7,6 @@ mod cut;
 mod exports;
 
 use std::{
-    fmt::Display,
     io::{self, Write},
     path::Path,
     time::Duration,
@@ -16,9 +15,9 @@ use std::{
 use self::cut::{Cut, Sources};
 use super::Cluster;
 use crate::{
-    backup::{self, BackupError, BackupWriter, ClusterSummary, Failure, Missing},
+    backup::{BackupError, BackupWriter, CopyError, Manifest, Output},
     env::{self, Instant, thread},
-    group::{GroupId, METADATA_NAME},
+    group::GroupId,
     task::block_on,
     util::backoff::Backoff,
 };
@@ -32,26 +31,17 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 impl Cluster {
     /// Writes a backup into a file. The file gets its final name when all of it is durable.
     pub(crate) fn save_backup(&self, path: &Path) -> Result<(), BackupError> {
-        let mut has_source_failed = false;
-        let saved = backup::save(path, |output| {
-            let (sources, cut) = self.take_cut()?;
-            self.write_cut(&sources, cut, output).map_err(|failure| {
-                has_source_failed = matches!(failure, Failure::Source(_));
-                not_taken(failure)
-            })
-        });
+        let mut output = Output::create(path)?;
+        let mut written = self.write_backup(&mut output);
         // No other server has a copy from the same instant, so everything is copied once more.
-        if has_source_failed { backup::save(path, |output| self.write_backup(output)) } else { saved }
-    }
-
-    /// Writes a backup, and returns the groups that are missing in it.
-    pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Missing, BackupError> {
-        let (sources, cut) = self.take_cut()?;
-        self.write_cut(&sources, cut, output).map_err(not_taken)
+        if matches!(written, Err(CopyError::Source(_))) && output.rewind() {
+            written = self.write_backup(&mut output);
+        }
+        output.finish(written.map_err(|error| error.to_string()))
     }
 
     /// Copies all groups that are available, after it has waited for the others.
-    fn take_cut(&self) -> Result<(Sources, Cut), BackupError> {
+    fn take_cut(&self) -> Result<(Sources, Cut), String> {
         let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
         loop {
             let waited = begin.elapsed();
@@ -75,43 +65,41 @@ impl Cluster {
                 }
             };
             if waited >= TIMEOUT || self.stop_reason().is_some() {
-                return Err(not_taken(problem));
+                return Err(problem);
             }
             // So commands are held back for a third of the time at most.
             thread::sleep(backoff.next().max(2 * paused.min(exports::PAUSE_MAX)));
         }
     }
 
-    fn write_cut(&self, sources: &Sources, cut: Cut, output: &mut dyn Write) -> Result<Missing, Failure> {
-        let Cut { local, remote } = cut;
-
-        let cluster = ClusterSummary {
+    /// Writes a backup. Its first group has the metadata, which come from this server.
+    pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError> {
+        let (sources, Cut { local, remote }) = self.take_cut().map_err(io::Error::other)?;
+        let cluster = Manifest {
             cluster: self.context.initial_members.cluster(),
             clock_ms: env::unix_millis(),
             servers: self.context.metadata.latest_addresses(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
-            groups: sources.len() as u64,
+            groups: Vec::new(),
         };
-        let mut backup = BackupWriter::begin(output, &cluster)?;
         let metadata = self.context.metadata.read().clone();
+        let mut backup = BackupWriter::begin(output, &cluster)?;
+        local.add_to(&mut backup)?;
+        remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
         let servers = if sources.unavailable.is_empty() { Vec::new() } else { self.reports() };
         for (group, reason) in
             sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
         {
             let reason = self.explain(*group, *reason, &servers);
-            backup.add_group(&self.empty_summary(*group), |_| Err(io::Error::other(reason)))?;
+            backup.add_group(&self.empty_manifest(*group), |_| Err(io::Error::other(reason)))?;
         }
-        local.add_to(&mut backup)?;
-        remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
         // Nothing can be restored without the metadata, and a backup without any state is of no use.
-        let main = backup.missing().get("").filter(|_| cluster.groups == 2);
-        if let Some(reason) = backup.missing().get(METADATA_NAME).or(main) {
-            return Err(io::Error::other(reason.clone()).into());
+        let needed = if sources.len() == 2 { GroupId::MAIN } else { GroupId::METADATA };
+        if let Some(reason) =
+            backup.manifest().missing().find(|it| it.id <= needed).and_then(|it| it.error.clone())
+        {
+            return Err(io::Error::other(reason).into());
         }
         Ok(backup.finish()?)
     }
-}
-
-fn not_taken(reason: impl Display) -> BackupError {
-    BackupError::NotTaken(reason.to_string())
 }

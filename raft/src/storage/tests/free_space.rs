@@ -64,3 +64,12 @@ fn a_new_log_uses_little_of_its_first_segment() {
     let room = DiskLog::open(directory.path(), options, logger()).unwrap().room().unwrap();
     assert!(room.used_bytes <= 8192 && room.allocated_bytes >= 1 << 20, "{} bytes", room.used_bytes);
 }
+
+/// Like ramfs, procfs reports that it has no blocks.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_file_system_without_a_size_is_not_full() {
+    use crate::storage::{FileSystem as _, LocalFileSystem};
+    let error = LocalFileSystem.free_bytes(Path::new("/proc")).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::Unsupported);
+}

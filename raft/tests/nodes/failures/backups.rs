@@ -9,10 +9,11 @@ fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Serv
     let file = site.data.path().join("backup");
     assert_refused(server.backup(&file).wait(PATIENCE), "is incomplete");
     assert_refused(site.admin().backup(&file, |_| {}).wait(PATIENCE), "backup.incomplete is incomplete");
-    let backup = backup::open(&file).unwrap();
-    assert!(backup.to_string().contains("has failed"), "{backup}");
-    backup.restore(site.data.path().join("3"), |_| {}).unwrap();
-    (backup.summary().missing.keys().cloned().collect(), site.start(3, BUGGY))
+    let restore = |backup: backup::Backup| backup.restore(site.data.path().join("3"), |_| {});
+    let refused = restore(backup::Backup::open(&file).unwrap()).unwrap_err().to_string();
+    assert!(refused.contains("lacks groups") && refused.contains("has failed"), "{refused}");
+    let manifest = restore(backup::Backup::open(&file).unwrap().accept_loss()).unwrap();
+    (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
 }
 
 fn group(server: &Server<List>, name: &str) -> Group<List> {
@@ -55,6 +56,6 @@ fn a_server_whose_replica_has_failed_takes_the_state_from_another_one() {
 
     let file = site.data.path().join("backup");
     servers[0].backup(&file).wait(PATIENCE).unwrap();
-    backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
+    backup::Backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
     assert_eq!(numbers(&site.start(3, BUGGY)), [POISON]);
 }

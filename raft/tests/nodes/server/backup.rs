@@ -2,7 +2,11 @@
 
 use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
-use quorate::{Group, backup, client::Admin};
+use quorate::{
+    Group,
+    backup::{Backup, Manifest, Progress},
+    client::Admin,
+};
 
 use super::{repeated::Repeated, *};
 
@@ -15,8 +19,8 @@ fn words(words: &Words) -> Vec<(String, u64)> {
     words.0.clone().into_iter().collect()
 }
 
-fn names(backup: &backup::Backup) -> Vec<&str> {
-    backup.summary().groups.iter().map(|group| group.name.as_str()).collect()
+fn names(backup: &Manifest) -> Vec<&str> {
+    backup.groups.iter().map(|group| group.name.as_str()).collect()
 }
 
 #[test]
@@ -37,21 +41,22 @@ fn a_new_cluster_goes_on_with_a_backup() {
     let path = data.path().join("cluster.backup");
     servers[0].backup(&path).wait(PATIENCE).unwrap();
     servers[1].call(add("too late")).unwrap();
-    let backup = backup::open(&path).unwrap();
+    let open = || Backup::open(&path).unwrap();
+    let backup = open().verify().unwrap();
     assert_eq!(names(&backup), ["(metadata)", "", "orders", "payments"]);
-    assert_eq!(backup.summary().cluster.servers.values().cloned().collect::<Vec<_>>(), old[..]);
+    assert_eq!(backup.servers.values().cloned().collect::<Vec<_>>(), old[..]);
 
     // A restore that fails in the middle can be repeated.
     let into = directory(data.path(), &addresses[3]);
-    let fail = |at: backup::Progress| assert!(at.groups < 2, "the restore is interrupted");
-    assert!(thread::scope(|scope| scope.spawn(|| backup.restore(&into, fail)).join()).is_err());
+    let fail = |at: Progress| assert!(at.groups < 3, "the restore is interrupted");
+    assert!(thread::scope(|scope| scope.spawn(|| open().restore(&into, fail)).join()).is_err());
 
     let (progress, seen) = std::sync::mpsc::channel();
-    backup.restore(directory(data.path(), &addresses[3]), move |at| progress.send(at).unwrap()).unwrap();
+    open().restore(directory(data.path(), &addresses[3]), move |at| progress.send(at).unwrap()).unwrap();
     let last = seen.iter().last().unwrap();
-    assert_eq!((last.groups, last.groups_total), (4, 4));
-    assert_eq!(last.bytes, backup.summary().groups.iter().map(|group| group.bytes).sum::<u64>());
-    let again = backup.restore(directory(data.path(), &addresses[3]), |_| {}).unwrap_err().to_string();
+    assert_eq!(last.groups, 4);
+    assert_eq!(last.bytes, backup.groups.iter().map(|group| group.bytes).sum::<u64>());
+    let again = open().restore(directory(data.path(), &addresses[3]), |_| {}).unwrap_err().to_string();
     assert!(again.contains("is not empty"), "{again}");
 
     // The old cluster still runs. Neither of the two takes the other for itself.
@@ -96,9 +101,9 @@ fn a_program_without_a_server_takes_a_backup_and_goes_on_if_a_server_fails() {
     });
     operation.wait(PATIENCE).unwrap();
     assert!(failing.lock().unwrap().is_none());
-    let backup = backup::open(&path).unwrap();
+    let backup = Backup::open(&path).unwrap().verify().unwrap();
     assert_eq!(names(&backup), ["(metadata)", "", "orders"]);
-    let bytes: u64 = backup.summary().groups.iter().map(|group| group.bytes).sum();
+    let bytes: u64 = backup.groups.iter().map(|group| group.bytes).sum();
     assert!(bytes > 3 << 20 && bytes == taken.load(Ordering::Relaxed), "{bytes}");
 }
 
@@ -118,5 +123,5 @@ fn a_group_that_is_removed_meanwhile_is_left_out() {
     assert!(!path.exists());
     servers[1].remove_group("lost").wait(PATIENCE).unwrap();
     operation.wait(PATIENCE).unwrap();
-    assert_eq!(names(&backup::open(&path).unwrap()), ["(metadata)", "", "orders"]);
+    assert_eq!(names(&Backup::open(&path).unwrap().verify().unwrap()), ["(metadata)", "", "orders"]);
 }

@@ -178,7 +178,7 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     fs::write(file.with_extension("unfinished"), "").unwrap();
     servers[0].backup(&file).wait(PATIENCE).unwrap();
     drop(servers);
-    backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
+    backup::Backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
     recovery::Plan::of(vec![recovery::inspect(&first).unwrap()])
         .unwrap()
         .execute(&recovered, |_, _| ())

@@ -184,7 +184,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_with_a_backup() {
     }
     let file = data.path().join("cluster.backup");
     old.backup(&file).wait(PATIENCE).unwrap();
-    backup::open(&file).unwrap().restore(path(1), |_| {}).unwrap();
+    backup::Backup::open(&file).unwrap().restore(path(1), |_| {}).unwrap();
     let new = start(builder(&path(1), &addresses[1]));
     assert_eq!(new.read(count).unwrap(), 100);
     assert_eq!(group(&new, "orders").call(add("word")).unwrap(), 101);

@@ -221,9 +221,9 @@ fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step 
     let restored =
         write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {
             run_tool(&mut cluster.hosts, first, disk, || {
-                let restored =
-                    quorate::backup::open(BACKUP).and_then(|backup| backup.restore(DIRECTORY, |_| ()));
-                restored.map_err(|error| error.to_string())
+                let restored = quorate::backup::Backup::open(BACKUP)
+                    .and_then(|backup| backup.restore(DIRECTORY, |_| ()));
+                restored.map(drop).map_err(|error| error.to_string())
             })
         });
     restored.map_err(|error| cluster.context.violate(0, RECOVERY, error))?;

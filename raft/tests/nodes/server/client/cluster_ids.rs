@@ -20,7 +20,9 @@ fn group(server: &Server<Words>, name: &str) -> Group<Words> {
 fn restore(server: &Server<Words>, data: &Path, names: &[&str]) {
     let path = data.join(format!("{}.backup", names[0]));
     server.backup(&path).wait(PATIENCE).unwrap();
-    names.iter().for_each(|name| backup::open(&path).unwrap().restore(data.join(name), |_| {}).unwrap());
+    for name in names {
+        backup::Backup::open(&path).unwrap().restore(data.join(name), |_| {}).unwrap();
+    }
 }
 
 fn count(word: &str) -> Command {

@@ -1,0 +1,66 @@
+//! What the command prints, and what it asks its user. `println` would panic if the reader has closed the standard output.
+
+use std::{
+    fmt::Display,
+    io::{self, IsTerminal as _, Write as _},
+    time::{Duration, Instant},
+};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate::client::{Operation, OperationError};
+use serde::Serialize;
+
+use crate::{failure::Failure, options::Options};
+
+/// How often the progress of an operation is updated.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) fn print(line: impl Display) -> Result<(), Failure> {
+    Ok(writeln!(io::stdout(), "{line}")?)
+}
+
+pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
+    print(serde_json::to_string_pretty(value).map_err(Failure::of)?)
+}
+
+/// Returns a progress bar, which is only visible on a terminal, and disappears when it is dropped.
+pub(crate) fn progress_bar(template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_spinner());
+    ProgressBar::no_length().with_style(style)
+}
+
+/// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what will change.
+pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> Result<(), Failure> {
+    if options.yes {
+        return Ok(());
+    }
+    if !io::stdin().is_terminal() {
+        return Err(Failure::Usage(format!(
+            "{consequences}\nThere is no terminal to ask for confirmation: add --yes to confirm"
+        )));
+    }
+    eprint!("{consequences}\n{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::Failed("nothing was done".to_owned())),
+    }
+}
+
+/// Waits for the end of an operation. Meanwhile, a terminal shows what it waits for.
+pub(crate) fn wait(options: &Options, mut operation: Operation, bar: &ProgressBar) -> Result<(), Failure> {
+    let (begin, timeout) = (Instant::now(), options.timeout.unwrap_or(Duration::MAX));
+    loop {
+        match operation.wait(timeout.saturating_sub(begin.elapsed()).min(INTERVAL)) {
+            Err(OperationError::InProgress(obstacle)) if begin.elapsed() < timeout => {
+                bar.set_message(obstacle);
+                bar.tick();
+            }
+            end => {
+                bar.finish_and_clear();
+                return Ok(end?);
+            }
+        }
+    }
+}

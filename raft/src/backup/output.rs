@@ -1,0 +1,116 @@
+//! Where a backup goes: into a file, which is replaced atomically, or into a stream.
+
+use std::{
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use super::{BackupError, Manifest};
+use crate::env::{
+    file_system,
+    fs::{self, File},
+    sync_directories_above,
+};
+
+/// The destination of one backup.
+pub(crate) struct Output {
+    path: PathBuf,
+    sink: Sink,
+    is_empty: bool,
+    /// The error with which writing has failed. It is clearer than those that follow from it.
+    failure: Option<io::Error>,
+}
+
+enum Sink {
+    /// A temporary file, which gets its name when it is complete and durable.
+    File(File),
+    Stream(Box<dyn Write>),
+}
+
+impl Output {
+    /// Follows links. Writes into a pipe or a device, and replaces any other file.
+    pub(crate) fn create(path: &Path) -> Result<Self, BackupError> {
+        let failed = |source| BackupError::File { path: path.to_owned(), source };
+        if let Some(stream) = fs::open_special(path).map_err(failed)? {
+            return Ok(Self { path: path.to_owned(), ..Self::of_stream(stream) });
+        }
+        let path = fs::follow_links(path);
+        let file = File::create_locked(&with_suffix(&path, ".unfinished")).map_err(failed)?;
+        let file = file.ok_or_else(|| BackupError::InUse(path.clone()))?;
+        Ok(Self { path, sink: Sink::File(file), is_empty: true, failure: None })
+    }
+
+    pub(crate) fn of_stream(stream: Box<dyn Write>) -> Self {
+        Self { path: super::STREAM.into(), sink: Sink::Stream(stream), is_empty: true, failure: None }
+    }
+
+    /// Discards what was written, for another attempt. Returns whether that is possible.
+    pub(crate) fn rewind(&mut self) -> bool {
+        match &mut self.sink {
+            _ if self.failure.is_some() => false,
+            Sink::File(file) => file.truncate().is_ok(),
+            Sink::Stream(_) => self.is_empty,
+        }
+    }
+
+    /// Ends the backup that was `written`, or deletes it after an error of its source. An earlier file with the same name
+    /// remains then. It also remains if groups are missing, because it may have the only copy of them.
+    pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), BackupError> {
+        let Self { mut path, sink, failure, .. } = self;
+        let failed = |path: &Path, source| BackupError::File { path: path.to_owned(), source };
+        let mut written = match failure {
+            Some(failure) => Err(failed(&path, failure)),
+            None => written.map_err(BackupError::NotTaken),
+        };
+        let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();
+        if let Sink::File(file) = &sink {
+            let unfinished = with_suffix(&path, ".unfinished");
+            if !missing.is_empty() && File::open(&path).is_ok() {
+                path = with_suffix(&path, ".incomplete");
+            }
+            written = written.and_then(|it| {
+                publish(file, &unfinished, &path).map(|()| it).map_err(|error| failed(&path, error))
+            });
+            if written.is_err() {
+                // If this fails, the file only uses disk space, and the next backup with this name removes it.
+                let _removed = file_system().remove(&unfinished);
+            }
+        }
+        written?;
+        if missing.is_empty() { Ok(()) } else { Err(BackupError::Incomplete { path, missing }) }
+    }
+
+    /// Calls the file or the stream, and records its error.
+    fn record<T>(&mut self, call: impl FnOnce(&mut dyn Write) -> io::Result<T>) -> io::Result<T> {
+        let result = match &mut self.sink {
+            Sink::File(file) => call(file),
+            Sink::Stream(stream) => call(stream),
+        };
+        result.map_err(|error| self.failure.insert(error).kind().into())
+    }
+}
+
+/// Makes a file durable under its final name.
+fn publish(file: &File, unfinished: &Path, path: &Path) -> io::Result<()> {
+    let files = file_system();
+    file.sync_all()?;
+    files.rename(unfinished, path)?;
+    sync_directories_above(&*files, path).map_err(|(_, source)| source)
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.is_empty = false;
+        self.record(|sink| sink.write_all(bytes)).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.record(|sink| sink.flush())
+    }
+}

@@ -1,0 +1,234 @@
+//! Writes and reads a backup from its first byte to its last, with at most one member in memory.
+//!
+//! The writer and the reader both build the [`Manifest`] from the members that pass. The writer appends it, and the reader
+//! compares it with its own. [backup-format.md](../../../docs/backup-format.md) specifies the format.
+
+use std::io::{self, BufWriter, Read, Write};
+
+use blake2::{Blake2b512, Digest as _};
+use serde::de::DeserializeOwned;
+
+use super::{
+    error::ReadError,
+    manifest::{GroupManifest, Manifest, Progress},
+    tar,
+};
+
+/// The name of the first member. Its number is the version of the format.
+const FIRST_NAME: &str = "quorate-backup-1.json";
+
+/// The maximum size of a part of a group's state.
+pub(super) const PART_BYTES: usize = 1 << 20;
+
+/// The kinds of members, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Kind {
+    /// A [`Manifest`] without groups.
+    Cluster,
+    /// The [`GroupManifest`] of the state that follows, without its size and its hash.
+    Group,
+    /// A part of that state.
+    State,
+    /// The reason why that state is incomplete.
+    Error,
+    Manifest,
+}
+
+/// What the members so far contain.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) manifest: Manifest,
+    pub(super) progress: Progress,
+    last: Option<Kind>,
+    /// The hash of the last group's state, and the number of its parts.
+    state: (Blake2b512, u64),
+}
+
+impl Contents {
+    /// Returns the name of the next member if it has this kind, and `None` if no such member may follow. A group's directory has
+    /// the number of its position in the backup.
+    fn next_name(&self, kind: Kind) -> Option<String> {
+        let groups = self.progress.groups;
+        Some(match (self.last, kind) {
+            (None, Kind::Cluster) => FIRST_NAME.to_owned(),
+            (None | Some(Kind::Manifest), _) | (_, Kind::Cluster) => return None,
+            (_, Kind::Group) => format!("{groups}/group.json"),
+            (_, Kind::Manifest) => "manifest.json".to_owned(),
+            (Some(Kind::Cluster | Kind::Error), _) => return None,
+            (_, Kind::State) => format!("{}/state.{:08}", groups - 1, self.state.1),
+            (_, Kind::Error) => format!("{}/error.txt", groups - 1),
+        })
+    }
+
+    /// Adds a member. Ignores the content of a manifest.
+    fn add(&mut self, kind: Kind, content: &[u8]) -> Result<(), ReadError> {
+        let (groups, (hash, parts)) = (&mut self.manifest.groups, &mut self.state);
+        match (kind, groups.last_mut()) {
+            (Kind::State, Some(group)) => {
+                hash.update(content);
+                *parts += 1;
+                group.bytes = group.bytes.saturating_add(content.len() as u64);
+                self.progress.bytes += content.len() as u64;
+            }
+            (Kind::Error, Some(group)) => group.error = Some(String::from_utf8_lossy(content).into_owned()),
+            (_, Some(group)) => {
+                let digits = std::mem::take(hash).finalize().into_iter().map(|byte| format!("{byte:02x}"));
+                (group.blake2b, *parts) = (digits.collect::<Vec<_>>().concat(), 0);
+            }
+            (_, None) => {}
+        }
+        match kind {
+            Kind::Cluster => self.manifest = parse(content)?,
+            Kind::Group => {
+                groups.push(parse(content)?);
+                self.progress.groups += 1;
+            }
+            Kind::Manifest => groups.sort_by_key(|group| group.id),
+            Kind::State | Kind::Error => {}
+        }
+        self.last = Some(kind);
+        Ok(())
+    }
+}
+
+fn parse<T: DeserializeOwned>(content: &[u8]) -> Result<T, ReadError> {
+    serde_json::from_slice(content).map_err(|_| ReadError::CHANGED)
+}
+
+/// Reads and checks the members of a backup.
+pub(super) struct BackupReader<R> {
+    input: R,
+    pub(super) contents: Contents,
+}
+
+impl<R: Read> BackupReader<R> {
+    pub(super) fn new(input: R) -> Self {
+        Self { input, contents: Contents::default() }
+    }
+
+    /// Returns the kind, the name and the content of the next member. Only the manifest proves that the others were right.
+    pub(super) fn next(&mut self) -> Result<(Kind, String, Vec<u8>), ReadError> {
+        let (name, content) = tar::read_member(&mut self.input)?;
+        let mut kinds = [Kind::Cluster, Kind::Group, Kind::State, Kind::Error, Kind::Manifest].into_iter();
+        let kind = kinds.find(|kind| self.contents.next_name(*kind).as_ref() == Some(&name));
+        let kind = kind.ok_or(ReadError::Damaged(match self.contents.last {
+            None => "its format is not known here, perhaps because a later release has written it",
+            Some(_) => "its parts are not in the right order",
+        }))?;
+        self.contents.add(kind, &content)?;
+        if kind == Kind::Manifest {
+            if parse::<Manifest>(&content)? != self.contents.manifest {
+                return Err(ReadError::CHANGED);
+            }
+            tar::read_end(&mut self.input)?;
+        }
+        Ok((kind, name, content))
+    }
+}
+
+/// Why a copy is incomplete.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CopyError {
+    /// Writing has failed.
+    #[error(transparent)]
+    Output(#[from] io::Error),
+    /// Reading the source has failed. Another server may be able to provide the same data.
+    #[error(transparent)]
+    Source(#[from] ReadError),
+}
+
+/// Writes a backup, group by group.
+pub(crate) struct BackupWriter<'a> {
+    output: &'a mut dyn Write,
+    contents: Contents,
+    has_output_failed: bool,
+}
+
+impl<'a> BackupWriter<'a> {
+    /// Begins a backup of the cluster in this manifest, which has no groups.
+    pub(crate) fn begin(output: &'a mut dyn Write, cluster: &Manifest) -> io::Result<Self> {
+        let mut backup = Self { output, contents: Contents::default(), has_output_failed: false };
+        backup.put(Kind::Cluster, &serde_json::to_vec(cluster)?)?;
+        Ok(backup)
+    }
+
+    /// Adds a group, whose state `write` writes. If `write` fails although the output works, the group is
+    /// [missing](Manifest::missing).
+    pub(crate) fn add_group(
+        &mut self,
+        group: &GroupManifest,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.put(Kind::Group, &serde_json::to_vec(group)?)?;
+        let mut parts = BufWriter::with_capacity(PART_BYTES, &mut *self);
+        let written = write(&mut parts).and_then(|()| parts.flush());
+        // Unlike dropping the buffer, this does not write it.
+        drop(parts.into_parts());
+        match written {
+            Err(error) if !self.has_output_failed => self.put(Kind::Error, error.to_string().as_bytes()),
+            written => written,
+        }
+    }
+
+    /// Adds the groups in the backup that another server sends.
+    pub(crate) fn copy_groups(&mut self, from: impl Read) -> Result<(), CopyError> {
+        let mut from = BackupReader::new(from);
+        loop {
+            match from.next()? {
+                (Kind::Cluster, ..) => {}
+                (Kind::Manifest, ..) => return Ok(()),
+                (kind, _, content) => self.put(kind, &content)?,
+            }
+        }
+    }
+
+    /// Returns the groups so far.
+    pub(crate) const fn manifest(&self) -> &Manifest {
+        &self.contents.manifest
+    }
+
+    /// Completes the backup, after all groups were added.
+    pub(crate) fn finish(mut self) -> io::Result<Manifest> {
+        self.put(Kind::Manifest, &[])?;
+        tar::write_end(self.output).map(|()| self.contents.manifest)
+    }
+
+    fn put(&mut self, kind: Kind, content: &[u8]) -> io::Result<()> {
+        let name = self.contents.next_name(kind).ok_or(io::ErrorKind::InvalidInput)?;
+        self.contents.add(kind, content).map_err(io::Error::other)?;
+        let manifest =
+            (kind == Kind::Manifest).then(|| serde_json::to_vec_pretty(self.manifest())).transpose()?;
+        tar::write_member(self.output, &name, manifest.as_deref().unwrap_or(content))
+            .inspect_err(|_| self.has_output_failed = true)
+    }
+}
+
+/// Turns each write into a part of the last group's state.
+impl Write for BackupWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(PART_BYTES);
+        self.put(Kind::State, &bytes[..taken]).map(|()| taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Copies a backup, and checks it. The copy gets its manifest only if that is right.
+pub(crate) fn copy(
+    from: impl Read,
+    output: &mut dyn Write,
+    mut progress: impl FnMut(Progress),
+) -> Result<Manifest, CopyError> {
+    let mut from = BackupReader::new(from);
+    loop {
+        let (kind, name, content) = from.next()?;
+        tar::write_member(output, &name, &content)?;
+        progress(from.contents.progress);
+        if kind == Kind::Manifest {
+            tar::write_end(output)?;
+            return Ok(from.contents.manifest);
+        }
+    }
+}

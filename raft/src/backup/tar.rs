@@ -1,0 +1,79 @@
+//! The members of a tar file (ustar, POSIX.1-1988), as a stream.
+//!
+//! Only the name and the size of a member vary. So a reader computes the header that it expects, and notices any other change.
+
+use std::io::{self, Read, Write};
+
+use super::error::ReadError;
+
+const BLOCK_BYTES: usize = 512;
+
+/// The maximum size of a member. The manifest, which has an entry for each group, must fit into one.
+const MEMBER_BYTES_MAX: usize = 1 << 28;
+
+/// A tar file ends with two empty blocks.
+const END: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
+
+/// Returns the header of a file that only its owner may read. `name` has at most 100 bytes.
+fn header(name: &str, size: usize) -> [u8; BLOCK_BYTES] {
+    let (mut header, size) = ([0; BLOCK_BYTES], format!("{size:011o}"));
+    // The name, the mode, the size, blanks in place of the checksum, the type, and the format with its version.
+    let fields = [
+        (0, name),
+        (100, "0000600"),
+        (124, &size),
+        (148, "        "),
+        (156, "0"),
+        (257, "ustar"),
+        (263, "00"),
+    ];
+    for (offset, field) in fields {
+        header[offset..][..field.len()].copy_from_slice(field.as_bytes());
+    }
+    let checksum: u32 = header.iter().copied().map(u32::from).sum();
+    header[148..155].copy_from_slice(format!("{checksum:06o}\0").as_bytes());
+    header
+}
+
+pub(super) fn write_member(output: &mut dyn Write, name: &str, content: &[u8]) -> io::Result<()> {
+    if content.len() > MEMBER_BYTES_MAX {
+        return Err(io::Error::other(format!("{name} is too large for a backup")));
+    }
+    let padding = &END[..content.len().next_multiple_of(BLOCK_BYTES) - content.len()];
+    output.write_all(&[&header(name, content.len()), content, padding].concat())
+}
+
+pub(super) fn write_end(output: &mut dyn Write) -> io::Result<()> {
+    output.write_all(&END)?;
+    output.flush()
+}
+
+/// Returns the name and the content of the next member.
+pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), ReadError> {
+    let found = read_exactly(input, BLOCK_BYTES)?;
+    let text = |field| str::from_utf8(field).unwrap_or_default().trim_end_matches('\0');
+    let (name, size) = (text(&found[..100]), usize::from_str_radix(text(&found[124..136]), 8));
+    let size = size.ok().filter(|size| *size <= MEMBER_BYTES_MAX && found == header(name, *size));
+    let size =
+        size.ok_or(ReadError::Damaged("it is not a backup, or a header does not match its checksum"))?;
+    let mut content = read_exactly(input, size.next_multiple_of(BLOCK_BYTES))?;
+    if content.drain(size..).any(|byte| byte != 0) {
+        return Err(ReadError::CHANGED);
+    }
+    Ok((name.to_owned(), content))
+}
+
+pub(super) fn read_end(input: &mut dyn Read) -> Result<(), ReadError> {
+    if read_exactly(input, END.len())? == END && input.take(1).read_to_end(&mut Vec::new())? == 0 {
+        Ok(())
+    } else {
+        Err(ReadError::Damaged("something follows its end"))
+    }
+}
+
+/// Memory is allocated as the data arrive, so a wrong size cannot cause a large allocation.
+fn read_exactly(input: &mut dyn Read, size: usize) -> Result<Vec<u8>, ReadError> {
+    let mut bytes = Vec::new();
+    input.take(size as u64).read_to_end(&mut bytes)?;
+    if bytes.len() == size { Ok(bytes) } else { Err(ReadError::Damaged("it is cut short")) }
+}
