@@ -5,7 +5,10 @@ use std::{
     path::Path,
 };
 
-use quorate::backup::{Backup, BackupError, Progress};
+use quorate::{
+    backup::{Backup, BackupError, Progress},
+    client::OperationError,
+};
 
 use crate::{
     failure::Failure,
@@ -19,7 +22,7 @@ const PROGRESS: &str = "{spinner} {binary_bytes} copied ({elapsed})";
 
 /// Returns whether this stands for the standard input or output.
 fn is_standard(file: &Path) -> bool {
-    file.as_os_str() == "-"
+    matches!(file.to_str(), Some("-" | "/dev/stdin" | "/dev/stdout"))
 }
 
 pub(crate) fn may_be_backup(path: &Path) -> bool {
@@ -39,7 +42,15 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     let show = move |progress: Progress| shown.set_position(progress.bytes);
     let operation =
         if is_standard(file) { admin.backup_to(io::stdout(), show) } else { admin.backup(file, show) };
-    wait(options, operation, &bar)?;
+    match wait(options, operation, &bar) {
+        // Unlike other operations, this one ends with the command.
+        Err(Failure::Operation(OperationError::InProgress(_))) => {
+            return Err(Failure::Failed(
+                "the backup was not finished in time: try again with a longer --timeout".to_owned(),
+            ));
+        }
+        end => end?,
+    }
     // A pipe may be the standard output, and nothing must follow the backup there.
     if is_standard(file) || !file.is_file() {
         return Ok(());
@@ -53,7 +64,9 @@ pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(),
     match backup.restore(into, move |progress| bar.set_position(progress.bytes)) {
         Ok(manifest) => print(format_args!("{manifest}\n{}", next_steps(into))),
         Err(error @ BackupError::Loss(_)) => {
-            print(format_args!("{error}\nTo create a new cluster without these groups, add --accept-loss"))?;
+            let _unread = print(format_args!(
+                "{error}\nTo create a new cluster without these groups, add --accept-loss"
+            ));
             Err(Failure::Unhealthy)
         }
         Err(error) => Err(Failure::of(error)),
@@ -67,7 +80,10 @@ pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
             if json { print_json(&manifest) } else { print(&manifest) }?;
             manifest.missing().next().map_or(Ok(()), |_| Err(Failure::Unhealthy))
         }
-        Err(error @ BackupError::Damaged { .. }) => print(error).and(Err(Failure::Unhealthy)),
+        Err(error @ BackupError::Damaged { .. }) => {
+            let _unread = print(error);
+            Err(Failure::Unhealthy)
+        }
         Err(error) => Err(Failure::of(error)),
     }
 }

@@ -42,6 +42,9 @@ fn main() -> ExitCode {
 
 fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
     let (options, json) = (&options, options.json);
+    if options.timeout.is_some() && !matches!(command, Command::Operation(_) | Command::Backup { .. }) {
+        return Err(Failure::Usage("this command waits for no operation: leave out --timeout".to_owned()));
+    }
     match command {
         Command::Status => status::run(&options.admin()?, json),
         Command::Members { group } => members::run(&options.admin()?, group.as_deref(), json),

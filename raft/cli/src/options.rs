@@ -31,11 +31,11 @@ pub(crate) struct Options {
         env = "QUORATE_SERVER",
         value_name = "ADDRESS"
     )]
-    #[arg(value_delimiter = ',', value_parser = address)]
+    #[arg(value_delimiter = ',')]
     servers: Vec<String>,
     /// The id of the cluster, as `quorate status` shows it. Nothing is sent to servers of other clusters
-    #[arg(long, global = true, env = "QUORATE_CLUSTER_ID", value_name = "ID", value_parser = cluster_id)]
-    cluster_id: Option<u64>,
+    #[arg(long, global = true, env = "QUORATE_CLUSTER_ID", value_name = "ID")]
+    cluster_id: Option<String>,
     /// The file with an admin's secret, or with the cluster's
     #[arg(long, global = true, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
@@ -61,6 +61,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// Only this checks the options for the connection, so that wrong variables in the environment disturb no other command.
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if self.servers.is_empty() {
@@ -68,10 +69,18 @@ impl Options {
                 "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER",
             );
         }
-        let mut builder = Admin::builder(&self.servers);
-        if let Some(id) = self.cluster_id {
-            builder = builder.cluster_id(id);
+        if let Some(wrong) = self.servers.iter().find(|server| !is_address(server)) {
+            return usage(&format!(
+                "`{wrong}` is no address of a server: write it as host:port, such as 10.0.0.1:7000"
+            ));
         }
+        let builder = match self.cluster_id.as_ref().map(|id| u64::from_str_radix(id, 16)) {
+            None => Admin::builder(&self.servers),
+            Some(Ok(id)) => Admin::builder(&self.servers).cluster_id(id),
+            Some(Err(_)) => {
+                return usage("write --cluster-id as the 16 hexadecimal digits that `quorate status` shows");
+            }
+        };
         let builder = match (&self.secret_file, &self.authority, &self.certificate, &self.key) {
             (None, None, None, None) => builder,
             (Some(secret), None, None, None) => builder.secret_file(secret).map_err(Failure::of)?,
@@ -218,19 +227,8 @@ pub(crate) enum OperationCommand {
     },
 }
 
-/// Checks an address, so that a missing port is reported before anything is sent.
-fn address(text: &str) -> Result<String, String> {
-    let port =
-        text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-    match port {
-        Some(Ok(_)) => Ok(text.to_owned()),
-        _ => Err("write it as host:port, such as 10.0.0.1:7000".to_owned()),
-    }
-}
-
-fn cluster_id(text: &str) -> Result<u64, String> {
-    u64::from_str_radix(text, 16)
-        .map_err(|_| "write the 16 hexadecimal digits that `quorate status` shows".to_owned())
+fn is_address(text: &str) -> bool {
+    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 /// Parses a time such as `30s` or `5m`.
@@ -252,10 +250,10 @@ mod tests {
     #[test]
     fn an_address_has_a_port() {
         for good in ["10.0.0.1:7000", "db-1:7000", "[::1]:7000"] {
-            assert_eq!(address(good).unwrap(), good);
+            assert!(is_address(good), "{good}");
         }
         for bad in ["10.0.0.1", ":7000", "db-1:", "db-1:http", "db-1:70000", ""] {
-            assert!(address(bad).unwrap_err().contains("host:port"), "{bad}");
+            assert!(!is_address(bad), "{bad}");
         }
     }
 }

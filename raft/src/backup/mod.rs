@@ -50,7 +50,7 @@ pub(crate) use self::{
 };
 use crate::{
     consensus::EntryId,
-    data_dir::{Predecessor, RestoredCluster, read_metadata},
+    data_dir::{Predecessor, RestoredCluster, RestoredClusterError, read_metadata},
     env::{file_system, fs, sync::Mutex},
     group::GroupId,
 };
@@ -117,7 +117,10 @@ impl Backup {
         let groups = Arc::new(Mutex::new(Groups { reader, progress, next: Ok((Kind::Cluster, Vec::new())) }));
         let restored = restore_groups(&groups, &self.path, into.as_ref());
         let groups = &mut *groups.lock();
-        // An error of the backup has caused any other.
+        // If the backup is damaged, that has caused any other error. Only its end may show this.
+        while !matches!(restored, Err(BackupError::RestoredCluster(RestoredClusterError::NotEmpty(_))))
+            && groups.next_group().is_some()
+        {}
         std::mem::replace(&mut groups.next, Err(ReadError::CHANGED)).map_err(|error| error.of(self.path))?;
         let (restored, manifest) = (restored?, std::mem::take(&mut groups.reader.contents.manifest));
         if manifest.missing().next().is_some() && !self.accepts_loss {

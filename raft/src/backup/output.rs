@@ -65,7 +65,8 @@ impl Output {
         let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();
         if let Sink::File(file) = &sink {
             let unfinished = with_suffix(&path, ".unfinished");
-            if !missing.is_empty() && File::open(&path).is_ok() {
+            let is_free = || File::open(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+            if !missing.is_empty() && !is_free() {
                 path = with_suffix(&path, ".incomplete");
             }
             written = written.and_then(|it| {

@@ -120,7 +120,7 @@ impl<R: Read> BackupReader<R> {
             if parse::<Manifest>(&content)? != self.contents.manifest {
                 return Err(ReadError::CHANGED);
             }
-            tar::read_end(&mut self.input)?;
+            tar::read_end(&mut self.input, FIRST_NAME)?;
         }
         Ok((kind, name, content))
     }

@@ -63,11 +63,17 @@ pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), Rea
     Ok((name.to_owned(), content))
 }
 
-pub(super) fn read_end(input: &mut dyn Read) -> Result<(), ReadError> {
-    if read_exactly(input, END.len())? == END && input.take(1).read_to_end(&mut Vec::new())? == 0 {
-        Ok(())
+/// A device has other data after the end. But if another backup follows there, it is not clear which one is meant.
+pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), ReadError> {
+    if read_exactly(input, END.len())? != END {
+        return Err(ReadError::CHANGED);
+    }
+    let mut next = Vec::new();
+    input.take(first_name.len() as u64).read_to_end(&mut next)?;
+    if next == first_name.as_bytes() {
+        Err(ReadError::Damaged("another backup follows its end"))
     } else {
-        Err(ReadError::Damaged("something follows its end"))
+        Ok(())
     }
 }
 

@@ -86,13 +86,14 @@ fn every_changed_byte_is_noticed() {
 }
 
 #[test]
-fn every_truncation_and_every_addition_is_noticed() {
+fn every_truncation_and_a_second_backup_are_noticed_but_the_rest_of_a_device_is_ignored() {
     let bytes = stream();
     for length in 0..bytes.len() {
         let error = backup(&bytes[..length]).verify().unwrap_err().to_string();
         assert!(error.contains("cannot be restored: it is cut short"), "{length} bytes: {error}");
     }
-    assert!(backup(&[&bytes[..], &[0]].concat()).verify().is_err());
+    backup(&bytes.repeat(2)).verify().unwrap_err();
+    backup(&[&bytes[..], &[7; 512]].concat()).verify().unwrap();
 }
 
 #[test]
@@ -119,7 +120,9 @@ fn a_directory_cannot_be_started_until_the_manifest_is_checked_and_the_loss_acce
     let start = || Server::open(directory.path()).logger(discard()).start(());
     let mut changed = bytes.clone();
     changed[bytes.windows(5).position(|word| word == b"fence").unwrap()] = b'p';
-    for damaged in [&changed[..], &bytes[..bytes.len() - 1]] {
+    let mut twice = bytes.clone();
+    twice[bytes.windows(6).position(|word| word == br#""id":2"#).unwrap() + 5] = b'0';
+    for damaged in [&changed[..], &twice, &bytes[..bytes.len() - 1]] {
         let error = backup(damaged).accept_loss().restore(directory.path(), |_| {}).unwrap_err();
         assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
         start().unwrap_err();
@@ -187,6 +190,8 @@ fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
         save(&latest, content).unwrap();
         assert!(latest.is_symlink() && fs::read(&file).unwrap() == content);
     }
+    fs::remove_file(&file).and_then(|()| symlink(&latest, &file)).unwrap();
+    assert!(matches!(save(&latest, b"a loop"), Err(BackupError::File { .. })));
 }
 
 #[test]

@@ -120,10 +120,15 @@ pub(crate) fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
 
 /// Opens a pipe or a device for writing. Returns `None` if `path` leads to a regular file, or to nothing.
 pub(crate) fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
-    if simulated().is_some() || fs::metadata(path).ok().is_none_or(|metadata| metadata.is_file()) {
-        return Ok(None);
+    match simulated().is_none().then(|| fs::metadata(path)) {
+        Some(Ok(metadata)) if !metadata.is_file() => {
+            // With this flag, a write to a device returns when its data are durable. It has no effect on a pipe.
+            let flags = rustix::fs::OFlags::SYNC.bits().cast_signed();
+            Ok(Some(Box::new(fs::File::options().write(true).custom_flags(flags).open(path)?)))
+        }
+        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(None),
     }
-    Ok(Some(Box::new(fs::File::options().write(true).open(path)?)))
 }
 
 /// Returns the path to which a symbolic link leads, even if nothing is there. Like Linux, this follows at most 40 links.

@@ -179,7 +179,7 @@ fn backups_go_through_pipes() {
     let cluster = Cluster::of(1);
     for line in [
         "$QUORATE backup - | $QUORATE restore - one",
-        "$QUORATE backup /dev/stdout | $QUORATE restore /dev/stdin two",
+        "$QUORATE backup /dev/fd/1 | $QUORATE restore /dev/fd/0 two",
         "mkfifo pipe; $QUORATE backup pipe & $QUORATE restore pipe three; wait $!; test -p pipe",
     ] {
         let ran = script(&cluster, line);

@@ -15,7 +15,8 @@ fn errors_say_what_to_do() {
     std::fs::write(&other, "fedcba9876543210fedcba9876543210").unwrap();
     let (secret, other) = (secret.to_str().unwrap(), other.to_str().unwrap());
     let nobody = &free_addresses(1)[0];
-    let cases: [(&[&str], i32, &str); 12] = [
+    let cases: [(&[&str], i32, &str); 13] = [
+        (&["status", "--timeout", "5s"], 2, "leave out --timeout"),
         (&["remove", "n1", "--json"], 2, "leave out --json"),
         (&["status"], 2, "name a server of the cluster with --server"),
         (&["status", "--server", "10.0.0.1"], 2, "write it as host:port"),

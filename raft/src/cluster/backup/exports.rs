@@ -97,7 +97,6 @@ impl Cluster {
             index: export.last.index.0,
             term: export.last.term.0,
             state_version: self.context.versions.active(group),
-
             ..self.empty_manifest(group)
         }
     }

@@ -53,8 +53,8 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and collections whose type is called
-    /// `Vec`, `VecDeque`, `LinkedList`, `Vector`, `List`, `Queue` or `Stack`. It does not count in any other collection, because equal sets
+    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and the lists of the standard
+    /// library and of `rpds`, such as `Vec` and `VecDeque`. It does not count in other collections, because equal sets
     /// and maps must have equal digests.
     ///
     /// # Errors
@@ -155,7 +155,6 @@ enum Kind {
 /// A serializer that adds a value to its hash. `IS_EXACT` is true for a fingerprint, and false for a digest.
 struct Hasher<const IS_EXACT: bool> {
     hash: u64,
-
     depth: Depth,
     /// Stays empty for a fingerprint.
     layout: BTreeSet<u64>,
