@@ -9,11 +9,11 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, TcpOptions,
+    Client, GroupId, TcpOptions,
     internals::{Load, RawClient},
 };
 
-use crate::cluster::{Cluster, Command, VALUE_BYTES};
+use crate::cluster::{Command, Store, VALUE_BYTES};
 
 /// The pause of the modest client between its requests.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -105,9 +105,9 @@ impl Clients<'_> {
         });
     }
 
-    /// Sends one small command or query after another, with a [`quorate::Client`].
-    pub(crate) fn modest(&self, cluster: &Cluster) -> Service {
-        let (client, mut service) = (cluster.client(), Service::default());
+    /// Sends one small command or query after another, with the library's client.
+    pub(crate) fn modest(&self, client: &Client<Store>) -> Service {
+        let mut service = Service::default();
         while self.sleep(PAUSE) {
             let begin = Instant::now();
             let result = if service.times.len().is_multiple_of(2) {

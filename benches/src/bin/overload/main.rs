@@ -35,8 +35,11 @@ const MIB: usize = 1 << 20;
 /// The number of connections of each kind of client.
 const CONNECTIONS: usize = 4;
 
-/// No request of the modest client may take longer.
-const MODEST_LIMIT: Duration = Duration::from_secs(2);
+/// The modest client may wait for one window of commands, and for one request of each other connection.
+const MODEST_COMMANDS: usize = 256 + 3 * CONNECTIONS;
+
+/// It may always wait for this time. Reads of others delay it by a second at most, and the machine may be busy.
+const MODEST_TIME: Duration = Duration::from_secs(2);
 
 /// Overloads a cluster. Fails if that causes an election, takes too much memory, or starves a modest client or an operator
 #[derive(Parser)]
@@ -98,7 +101,7 @@ impl Arguments {
     fn run(&self, case: Case, cluster: &Cluster) -> Result<bool, Failure> {
         let (time, term) = (Duration::from_secs(self.seconds), cluster.leader()?.term);
         let allowed = formula(cluster.memory("VmRSS:")?, case);
-        let Measurement { modest, statuses, .. } = match case {
+        let Measurement { modest, statuses, throughput } = match case {
             Case::LargeQueries | Case::LargeReplies | Case::Writes => overload(case, cluster, time)?,
             Case::Bursts => {
                 println!("{case:?}:");
@@ -109,6 +112,13 @@ impl Arguments {
         let percentile = |share: usize| modest.times.get(modest.times.len().saturating_sub(1) * share / 100);
         let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
         let (requests, failures) = (modest.times.len(), modest.failures);
+        let limit = match case {
+            // The throughput is an average, so half as many commands again are allowed.
+            Case::LargeReplies | Case::Writes => {
+                Duration::from_secs_f64(1.5 * MODEST_COMMANDS as f64 / throughput.max(1.0)).max(MODEST_TIME)
+            }
+            Case::LargeQueries | Case::Bursts => MODEST_TIME,
+        };
         let gates = [
             (elections == 0, format!("elections: {elections}")),
             (
@@ -116,9 +126,9 @@ impl Arguments {
                 format!("peak memory: {} MiB, and the formula allows {}", peak / MIB, allowed / MIB),
             ),
             (
-                failures == 0 && slowest <= MODEST_LIMIT,
+                failures == 0 && slowest <= limit,
                 format!(
-                    "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.1?}"
+                    "modest client: {requests} requests, {failures} failed, median {median:.0?}, slowest {slowest:.1?} of {limit:.1?}"
                 ),
             ),
             (statuses.1 == 0, format!("status: {} requests, {} failed", statuses.0, statuses.1)),
@@ -176,7 +186,7 @@ fn measure(
     };
     let (is_bursts, cheap) = (matches!(case, Case::Bursts), quorate::typed::encode(&Command::Sleep(0))?);
     // The call returns when the requests of the previous measurement are done. The client stays connected, so that the first
-    // burst does not find the group unused, whichever thread starts first.
+    // burst does not find the group unused, whichever thread starts first. It is the modest one, whose session is open now.
     let client = cluster.client();
     client.call(Command::Get(0))?;
     let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
@@ -207,7 +217,7 @@ fn measure(
             }
         }
         if best.is_some() || is_bursts {
-            scope.spawn(|| found.modest = clients.modest(cluster));
+            scope.spawn(|| found.modest = clients.modest(&client));
         }
         while clients.sleep(Duration::from_secs(1)) {
             found.statuses =
