@@ -18,6 +18,7 @@ use super::{
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
+    consensus::LogIndex,
     protocol::ReadResult,
     runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
     typed::UserState,
@@ -152,7 +153,8 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
             completion.complete(Outcome::Applied(take_view(state)));
         }
     }));
-    // The state was current enough when the read began to wait, and it never goes back.
-    let _answered = node.query_state(query, Consistency::Local);
+    // The state was current enough when the read began to wait, and it never goes back. So this overtakes the commands that wait.
+    // Behind them, it might time out again and again.
+    let _answered = node.query_state(query, Consistency::AtLeast(LogIndex::ZERO));
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

@@ -258,3 +258,31 @@ fn a_slow_command_is_not_sent_again_while_its_leader_is_alive() {
     });
     assert_eq!(outcome.result, Ok(1));
 }
+
+/// There are more reads than threads. Those that get a thread later must not wait for the backlog of five seconds once more.
+#[test]
+fn reads_in_the_background_wait_for_a_backlog_only_once() {
+    let outcome = os::run(Config::new(1), |os| {
+        let process = machine(&os, 1).start_process("server");
+        let server = process
+            .spawn("start", || open("/data", ADDRESSES[0]).start(Slow::default()).unwrap())
+            .join()
+            .unwrap();
+        let mut greedy = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
+        greedy
+            .send_load(GroupId::MAIN, Load::Command, &quorate::typed::encode(&20_u64).unwrap(), 2_048)
+            .unwrap();
+        sleep(SECOND);
+        let (begin, reader) = (os.now(), server.with_background_reads());
+        let read = process.spawn("reader", move || {
+            let reads: Vec<_> = (0..64).map(|_| reader.query_async(100)).collect();
+            reads.into_iter().all(|mut read| read.wait(60 * SECOND).is_ok())
+        });
+        assert_eq!(read.join(), Some(true));
+        let took = os.now().saturating_sub(begin);
+        process.kill();
+        took
+    });
+    let took = outcome.result.unwrap();
+    assert!(took < 6 * SECOND, "{took:?}");
+}

@@ -48,6 +48,8 @@ pub(crate) enum ApplyJob {
     Apply { entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)> },
     /// Answer queries. The entries that they must see were in earlier jobs.
     Answer(Queries, Waiter),
+    /// Answer queries for which the state is new enough already, without waiting for earlier jobs.
+    AnswerFirst(Queries, Waiter),
     /// Begin a copy of the current state, which contains the log up to `last`, for a client.
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
     /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
@@ -163,8 +165,15 @@ impl<S: Machine> Applier<S> {
     }
 
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
+        let (mut report, is_first) =
+            (ApplyReport::default(), |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..)));
+        while let Some(ApplyJob::AnswerFirst(queries, waiter)) =
+            queue.with_jobs(|jobs| jobs.remove(jobs.iter().position(is_first)?))
+        {
+            self.waiters.lock().queries.push_back((queries, waiter));
+        }
         // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
-        let (mut report, mut due) = (ApplyReport::default(), queue.with_jobs(|jobs| jobs.len()));
+        let mut due = queue.with_jobs(|jobs| jobs.len());
         let mut for_queries = TimeSlice::new(slice);
         self.answer(&mut for_queries, &mut report);
         let mut for_entries = TimeSlice::new(slice);
@@ -195,7 +204,7 @@ impl<S: Machine> Applier<S> {
                 self.waiters.lock().commands.extend(waiters);
                 self.backlog.extend(entries);
             }
-            ApplyJob::Answer(queries, waiter) => {
+            ApplyJob::Answer(queries, waiter) | ApplyJob::AnswerFirst(queries, waiter) => {
                 self.waiters.lock().queries.push_back((queries, waiter));
                 self.end_batch(report)?;
             }

@@ -140,10 +140,13 @@ impl Reads {
                     self.stages.entry(Stage::At(last.index.next())).or_default().push((read, deadline));
                     continue;
                 }
-                let Read { queries, waiter, .. } = read;
+                let Read { queries, consistency, waiter } = read;
                 (self.waiting, self.dispatched) =
                     (self.waiting - waiter.count(), self.dispatched + waiter.count());
                 dispatch.jobs.push(match queries {
+                    Some(queries) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
+                        ApplyJob::AnswerFirst(queries, waiter)
+                    }
                     Some(queries) => ApplyJob::Answer(queries, waiter),
                     None => ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter },
                 });
