@@ -205,13 +205,13 @@ fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
 /// The last server may still believe that it leads the metadata, and then finds no majority for the lookup.
 #[test]
 fn an_operator_is_told_that_there_is_no_leader_right_after_the_majority_was_lost() {
-    for last in 0..3 {
+    for (last, address) in ADDRESSES.into_iter().enumerate() {
         with_cluster(|_, _, mut servers| {
             let _last = servers.remove(last);
             servers.iter().for_each(|server| server.0.kill());
-            let mut transfer = Admin::builder([ADDRESSES[last]]).connect().transfer(ADDRESSES[last]);
+            let mut transfer = Admin::builder([address]).connect().transfer(address);
             let error = transfer.wait(60 * SECOND).unwrap_err().to_string();
-            assert!(error.contains(&format!("{}: it knows no leader", ADDRESSES[last])), "{error}");
+            assert!(error.contains(&format!("{address}: it knows no leader")), "{error}");
         });
     }
 }
