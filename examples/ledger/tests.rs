@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate::{
-    ServerBuilder, backup,
+    ServerBuilder, recovery,
     server::ServerError,
     typed::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
 };
@@ -124,6 +124,6 @@ fn a_backup_of_the_ledger_is_restored() {
     let server = start(builder(&old)).unwrap();
     post(&server, 7);
     server.backup(&file).wait(PATIENCE).unwrap();
-    backup::Backup::open(&file).unwrap().restore(&new, |_| {}).unwrap();
+    recovery::Backup::open(&file).unwrap().restore(&new, |_| {}).unwrap();
     assert_eq!(post(&start(builder(&new)).unwrap(), 1), 8);
 }

@@ -27,13 +27,16 @@ impl GroupId {
     }
 }
 
-/// The name of the group [`GroupId::METADATA`] in reports and messages. That of the main group is empty.
+/// The name of the main group, whose state is passed to [`start`](crate::ServerBuilder::start).
+pub const MAIN_NAME: &str = "main";
+
+/// The name of the group [`GroupId::METADATA`] in statuses and messages.
 pub(crate) const METADATA_NAME: &str = "(metadata)";
 
 /// Names the group with this name for an operator.
 pub(crate) fn describe_group(name: &str) -> String {
     match name {
-        "" => "the main group".to_owned(),
+        MAIN_NAME => "the main group".to_owned(),
         METADATA_NAME => "the group of the metadata".to_owned(),
         name => format!("the group {name}"),
     }

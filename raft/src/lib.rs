@@ -71,6 +71,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`server`], [`client`] | Servers that form a cluster by themselves, and the handles through which programs use it |
+//! | [`admin`], [`recovery`] | The status of a cluster and the operations on it; backups, and what to do when a majority is lost |
 //! | [`typed`] | States that are made of serde types |
 //! | [`runtime`] | A [`Node`] drives the core with threads. Its [`Handle`] takes commands and queries, changes the membership, and says who [leads](runtime::leadership) |
 //! | [`storage`] | The log: in files ([`DiskStorage`], and [`DiskLog`] for many groups), or in memory ([`MemStorage`]) |
@@ -95,7 +96,8 @@ pub(crate) mod util;
 #[cfg(not(unix))]
 compile_error!("quorate runs on Unix systems only. Its core, the crate quorate-consensus, runs anywhere.");
 
-pub mod backup;
+pub mod admin;
+mod backup;
 pub mod client;
 mod cluster;
 #[cfg(feature = "dashboard")]
@@ -130,6 +132,7 @@ pub mod transport;
 pub mod typed;
 
 // The items of the core are documented as part of this crate, so the module itself gets no second copy.
+pub use admin::Admin;
 pub use client::{Client, Group, Pending};
 pub use group::GroupId;
 #[doc(no_inline)]

@@ -14,7 +14,7 @@ const LAYERS: [(&str, &str); 5] = [
     (
         "",
         "consensus env util overrides group logging metrics health state_machine storage transport runtime \
-         task sessions typed metadata protocol error data_dir backup recovery repair replica client cluster rpc dashboard server \
+         task sessions typed metadata protocol error data_dir backup recovery repair replica client admin cluster rpc dashboard server \
          internals guide",
     ),
     (

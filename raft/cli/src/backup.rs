@@ -6,8 +6,8 @@ use std::{
 };
 
 use quorate::{
-    backup::{Backup, BackupError, Progress},
-    client::OperationError,
+    admin::AdminError,
+    recovery::{Backup, RecoveryError},
 };
 
 use crate::{
@@ -29,7 +29,7 @@ pub(crate) fn may_be_backup(path: &Path) -> bool {
     is_standard(path) || (path.exists() && !path.is_dir())
 }
 
-fn open(file: &Path) -> Result<Backup, BackupError> {
+fn open(file: &Path) -> Result<Backup, RecoveryError> {
     if is_standard(file) { Ok(Backup::from_reader(io::stdin())) } else { Backup::open(file) }
 }
 
@@ -37,14 +37,10 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     if is_standard(file) && io::stdout().is_terminal() {
         return Err(Failure::Usage("a backup is no text: redirect the output, or name a file".to_owned()));
     }
-    let (admin, bar) = (options.admin()?, progress_bar(PROGRESS));
-    let shown = bar.clone();
-    let show = move |progress: Progress| shown.set_position(progress.bytes);
-    let operation =
-        if is_standard(file) { admin.backup_to(io::stdout(), show) } else { admin.backup(file, show) };
-    match wait(options, operation, &bar) {
+    let admin = options.admin()?;
+    match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
         // Unlike other operations, this one ends with the command.
-        Err(Failure::Operation(OperationError::InProgress(_))) => {
+        Err(Failure::Operation(AdminError::InProgress(_))) => {
             return Err(Failure::Failed(
                 "the backup was not finished in time: try again with a longer --timeout".to_owned(),
             ));
@@ -52,18 +48,16 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
         end => end?,
     }
     // A pipe may be the standard output, and nothing must follow the backup there.
-    if is_standard(file) || !file.is_file() {
-        return Ok(());
-    }
-    print(format_args!("wrote {} with {} of data", file.display(), bytes(bar.position())))
+    let written = file.metadata().ok().filter(|it| it.is_file() && !is_standard(file));
+    written.map_or(Ok(()), |it| print(format_args!("wrote {} with {}", file.display(), bytes(it.len()))))
 }
 
 pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(), Failure> {
     let (backup, bar) = (open(file).map_err(Failure::of)?, progress_bar(PROGRESS));
     let backup = if accept_loss { backup.accept_loss() } else { backup };
-    match backup.restore(into, move |progress| bar.set_position(progress.bytes)) {
+    match backup.restore(into, move |bytes| bar.set_position(bytes)) {
         Ok(manifest) => print(format_args!("{manifest}\n{}", next_steps(into))),
-        Err(error @ BackupError::Loss(_)) => {
+        Err(error @ RecoveryError::LossNotAccepted(_)) => {
             let _unread = print(format_args!(
                 "{error}\nTo create a new cluster without these groups, add --accept-loss"
             ));
@@ -80,7 +74,7 @@ pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
             if json { print_json(&manifest) } else { print(&manifest) }?;
             manifest.missing().next().map_or(Ok(()), |_| Err(Failure::Unhealthy))
         }
-        Err(error @ BackupError::Damaged { .. }) => {
+        Err(error @ RecoveryError::BackupDamaged(..)) => {
             let _unread = print(error);
             Err(Failure::Unhealthy)
         }

@@ -2,12 +2,12 @@
 
 use std::{error::Error, io, process::ExitCode};
 
-use quorate::client::OperationError;
+use quorate::admin::AdminError;
 
 /// Why the command has failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    Operation(OperationError),
+    Operation(AdminError),
     /// The request was refused, or something on this machine has failed.
     Failed(String),
     /// The command line is wrong.
@@ -29,7 +29,7 @@ impl Failure {
         Some(match self {
             Self::Unhealthy | Self::BrokenPipe => return None,
             Self::Failed(text) | Self::Usage(text) => text.clone(),
-            Self::Operation(OperationError::InProgress(obstacle)) => format!(
+            Self::Operation(AdminError::InProgress(obstacle)) => format!(
                 "not finished yet ({obstacle}). The cluster continues the operation: repeat the command to wait for the end"
             ),
             Self::Operation(error) => error.to_string(),
@@ -39,8 +39,10 @@ impl Failure {
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::BrokenPipe => 0,
-            Self::Operation(OperationError::Unreachable(_) | OperationError::Aborted) => 3,
-            Self::Operation(OperationError::InProgress(_)) => 4,
+            Self::Operation(
+                AdminError::Unreachable(_) | AdminError::Unauthenticated(_) | AdminError::Aborted,
+            ) => 3,
+            Self::Operation(AdminError::InProgress(_)) => 4,
             Self::Operation(_) | Self::Failed(_) => 1,
             Self::Usage(_) => 2,
             Self::Unhealthy => 5,
@@ -48,8 +50,8 @@ impl Failure {
     }
 }
 
-impl From<OperationError> for Failure {
-    fn from(error: OperationError) -> Self {
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
         Self::Operation(error)
     }
 }

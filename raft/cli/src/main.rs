@@ -1,15 +1,15 @@
 //! The command `quorate` for operators: it shows the state of a cluster, changes its members, makes backups, and helps
 //! after failures.
 //!
-//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::client::Admin` for running
+//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::Admin` for running
 //! clusters, and with `quorate::storage::inspect` for the directories of servers.
 
 mod backup;
-mod cluster;
+
 mod failure;
-mod groups;
+
 mod inspect;
-mod members;
+
 mod operations;
 mod options;
 mod recover;
@@ -46,9 +46,9 @@ fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
         return Err(Failure::Usage("this command waits for no operation: leave out --timeout".to_owned()));
     }
     match command {
-        Command::Status => status::run(&options.admin()?, json),
-        Command::Members { group } => members::run(&options.admin()?, group.as_deref(), json),
-        Command::Groups => groups::run(&options.admin()?, json),
+        Command::Status => status::servers(&options.admin()?, json),
+        Command::Members { group } => status::members(&options.admin()?.group(group), json),
+        Command::Groups => status::groups(&options.admin()?, json),
         Command::Verify { group } => verify::run(&options.admin()?, group.as_deref(), json),
         Command::Inspect { path } if backup::may_be_backup(&path) => backup::inspect(&path, json),
         Command::Inspect { path } => inspect::run(&path, json),

@@ -3,13 +3,14 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most commands need neither a question nor a comment")]
 
-use quorate::client::Admin;
+use std::time::Duration;
+
+use quorate::admin::{Admin, Health, ServerStatus};
 
 use crate::{
-    cluster::{Cluster, group_name},
     failure::Failure,
     options::{OperationCommand, Options},
-    terminal::{confirm, print, progress_bar, wait},
+    terminal::{confirm, print, wait},
 };
 
 pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), Failure> {
@@ -26,65 +27,66 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
         OperationCommand::Replace { old, new, group: None } => {
             (admin.replace(old, new), format!("replaced {old} by {new}. {old} may be switched off"))
         }
-        OperationCommand::Replace { old, new, group: Some(group) } => {
-            (admin.move_replica(group, old, new), format!("moved the replica of {group} from {old} to {new}"))
-        }
-        OperationCommand::Transfer { server, group: None } => {
-            (admin.transfer(server), format!("{server} leads"))
-        }
-        OperationCommand::Transfer { server, group: Some(group) } => {
-            (admin.transfer_group(group, server), format!("{server} leads the group {group}"))
+        OperationCommand::Replace { old, new, group: Some(group) } => (
+            admin.group(group).replica(old).move_to(new),
+            format!("moved the replica of {group} from {old} to {new}"),
+        ),
+        OperationCommand::Transfer { server, group } => {
+            (admin.group(group).transfer(server), format!("{server} leads the group {group}"))
         }
         OperationCommand::BalanceLeaders => {
             (admin.balance_leaders(), "all servers lead about the same number of groups".to_owned())
         }
         OperationCommand::Rebuild { server, from, group } => (
-            admin.rebuild(group.as_deref(), server, from),
-            format!("rebuilt the replica of {} on {server} from {from}", group_name(group.as_deref())),
+            admin.group(group).replica(server).rebuild_from(from),
+            format!("rebuilt the replica of the group {group} on {server} from {from}"),
         ),
         OperationCommand::Skip { index, group } => (
-            admin.skip(group.as_deref(), *index),
+            admin.group(group).skip(*index),
             format!(
-                "skipped index {index} of {}. Check with `quorate status` that no later command fails",
-                group_name(group.as_deref())
+                "skipped index {index} of the group {group}. Check with `quorate status` that no later command fails"
             ),
         ),
     };
-    wait(options, operation, &progress_bar("{spinner} {msg} ({elapsed})"))?;
-    match command {
-        OperationCommand::Promote { server } | OperationCommand::Demote { server } => {
-            let votes = matches!(command, OperationCommand::Promote { .. });
-            print(format_args!("{done}. {}", Cluster(admin.reports()?).tolerance_if(server, votes)))
-        }
-        _ => print(done),
+    wait(options, operation)?;
+    if !matches!(command, OperationCommand::Promote { .. } | OperationCommand::Demote { .. }) {
+        return print(done);
     }
+    // Some servers learn of the change a moment later.
+    let settled = admin.with_timeout(Duration::from_secs(2)).wait_until(|status| {
+        let main = |server: &ServerStatus| server.quorums.first().cloned();
+        status.health.problems.is_empty() && status.servers.values().map(main).is_sorted_by(PartialEq::eq)
+    });
+    print(format_args!("{done}. {}", settled.or_else(|_| admin.status())?.health))
 }
 
 /// Describes what a command destroys, or returns `None` if it can be undone.
 fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<String>, Failure> {
     Ok(Some(match command {
-        OperationCommand::Remove { server } => format!(
-            "{server} will leave the cluster for good: it cannot come back with its data. {}",
-            Cluster(admin.reports()?).tolerance_if(server, false)
-        ),
+        OperationCommand::Remove { server } => {
+            let status = admin.status()?;
+            let id =
+                status.addresses.iter().find(|(id, address)| *address == server || id.to_string() == *server);
+            let after = id
+                .map(|(id, _)| format!("\nAfterwards: {}.", Health::without(&status, *id)))
+                .unwrap_or_default();
+            format!("{server} will leave the cluster for good: it cannot come back with its data.{after}")
+        }
         OperationCommand::Replace { old, new, group: None } => format!(
             "{new} will take the place of {old}. When it has all data, {old} will leave for good: it cannot come back with its data."
         ),
         OperationCommand::Rebuild { server, from, group } => format!(
-            "The state of the replica of {} on {server} will be lost, and replaced by a copy from {from}.",
-            group_name(group.as_deref())
+            "The state of the replica of the group {group} on {server} will be lost, and replaced by a copy from {from}."
         ),
         OperationCommand::Skip { index, group } => {
-            let (cluster, name) = (Cluster(admin.reports()?), group.as_deref().unwrap_or_default());
-            let mut failures = cluster.reports().flat_map(|report| &report.failures);
-            let failure = failures.find(|failure| failure.group == name && failure.index == *index);
+            let mut failures = admin.status()?.servers.into_values().flat_map(|server| server.failures);
+            let command = failures
+                .find(|failure| failure.group == *group && failure.index == *index)
+                .and_then(|it| it.command);
             format!(
-                "The command at index {index} of {} will never take effect, even with a corrected program: {}\n\
+                "The command at index {index} of the group {group} will never take effect, even with a corrected program: {}\n\
                  If a server that was removed has applied it, its replies since then are void.",
-                group_name(group.as_deref()),
-                failure
-                    .and_then(|failure| failure.command.as_deref())
-                    .unwrap_or("no server reports a failure there")
+                command.as_deref().unwrap_or("no server reports a failure there")
             )
         }
         _ => return Ok(None),

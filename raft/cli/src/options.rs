@@ -4,7 +4,10 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
-use quorate::{client::Admin, transport::tcp::Tls};
+use quorate::{
+    admin::{Admin, MAIN_GROUP},
+    transport::tcp::Tls,
+};
 
 use crate::{failure::Failure, secret::SecretCommand};
 
@@ -106,11 +109,11 @@ Exit codes:
 pub(crate) enum Command {
     /// Show the state of the servers, and what is wrong
     Status,
-    /// Show the members of the cluster, and how far each of them is, as the leader sees it
+    /// Show the members of a group, and how far each of them is, as the leader sees it
     Members {
-        /// Show the members of this group instead
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
+        /// The group
+        #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
+        group: String,
     },
     /// Show the groups of the cluster: where they are, and which servers lead them
     Groups,
@@ -200,9 +203,9 @@ pub(crate) enum OperationCommand {
     Transfer {
         /// The server's address, or its id, such as n3
         server: String,
-        /// Transfer the leadership of this group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
+        /// The group
+        #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
+        group: String,
     },
     /// Distribute the leaders of the groups evenly among the servers
     BalanceLeaders,
@@ -213,17 +216,17 @@ pub(crate) enum OperationCommand {
         /// The server whose state is right
         #[arg(long, value_name = "SERVER")]
         from: String,
-        /// Rebuild the replica of this group, and not that of the main group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
+        /// The group
+        #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
+        group: String,
     },
     /// Skip the command at which all replicas of a group have failed, for good. `status` shows its index
     Skip {
         /// The index of the command in the log
         index: u64,
-        /// The command is in this group, and not in the main group
-        #[arg(long, value_name = "NAME")]
-        group: Option<String>,
+        /// The group
+        #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
+        group: String,
     },
 }
 

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::recovery::{Plan, inspect};
+use quorate::recovery::RecoveryPlan;
 
 use crate::{
     failure::Failure,
@@ -25,9 +25,7 @@ pub(crate) fn run(
     into: Option<&Path>,
     accept_loss: bool,
 ) -> Result<(), Failure> {
-    let reports = survivors.iter().map(inspect).collect::<Result<Vec<_>, _>>().map_err(Failure::of)?;
-    reports.iter().try_for_each(|report| print(format_args!("{report}\n")))?;
-    let plan = Plan::of(reports).map_err(Failure::of)?;
+    let plan = RecoveryPlan::of(survivors).map_err(Failure::of)?;
     print(&plan)?;
     if plan.has_loss() && !accept_loss {
         print(LOSS)?;
@@ -36,11 +34,8 @@ pub(crate) fn run(
     let Some(into) = into else {
         return print("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
     };
-    confirm(
-        options,
-        WARNING,
-        "Are all servers of the old cluster stopped, and do you accept the losses in the table?",
-    )?;
+    let question = "Are all servers of the old cluster stopped, and do you accept the losses above?";
+    confirm(options, WARNING, question)?;
     let bar = progress_bar("{bar:40} {pos} of {len} groups ({eta} left)");
     let plan = if accept_loss { plan.accept_loss() } else { plan };
     let made = plan.execute(into, |done, of| {

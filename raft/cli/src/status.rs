@@ -1,50 +1,36 @@
-//! `quorate status`: shows the state of the servers.
+//! `quorate status`, `quorate members` and `quorate groups`.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorate::{
-    client::{Admin, Health, ServerStatus},
-    server::ServerReport,
+    NodeId,
+    admin::{Admin, ClusterStatus, GroupAdmin, ReplicaRole, ReplicaStatus, ServerStatus, Severity},
 };
-use serde_json::json;
 
 use crate::{
-    cluster::Cluster,
     failure::Failure,
     table::{Table, age, bytes, number, or_unknown},
     terminal::{print, print_json},
 };
 
-pub(crate) fn run(admin: &Admin, json: bool) -> Result<(), Failure> {
-    let cluster = Cluster(admin.reports()?);
-    let health = Health::of(&cluster.0);
-    let Health { problems, notices, .. } = &health;
-    if json {
-        let leader = cluster.leader().map(|leader| leader.node);
-        let mut status = json!(health);
-        status["leader"] = json!(leader);
-        status["summary"] = json!(health.to_string());
-        status["servers"] = cluster.json();
-        print_json(&status)?;
-    } else {
-        print(format_args!("{}\n{health}\n", cluster.headline()))?;
-        print(table(&cluster, &health))?;
-        if cluster.reports().any(|report| report.replicas_without_digest > 0) {
-            print(
-                "\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them",
-            )?;
-        }
-        if !problems.is_empty() || !notices.is_empty() {
-            print("")?;
-        }
-        problems.iter().try_for_each(|problem| print(format_args!("! {problem}")))?;
-        cluster.failed_commands().iter().try_for_each(|command| print(format_args!("  {command}")))?;
-        notices.iter().try_for_each(|notice| print(format_args!("notice: {notice}")))?;
-    }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::Unhealthy) }
+/// Shows the state of the servers, and what is wrong.
+pub(crate) fn servers(admin: &Admin, json: bool) -> Result<(), Failure> {
+    let status = admin.status()?;
+    if json { print_json(&status) } else { print_status(&status) }?;
+    if status.health.problems.is_empty() { Ok(()) } else { Err(Failure::Unhealthy) }
 }
 
-fn table(cluster: &Cluster, health: &Health) -> Table {
+fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
+    let ClusterStatus { health, leader, addresses, servers, .. } = status;
+    let id = servers.values().next().map_or(0, |server| server.cluster);
+    let count =
+        if addresses.len() == 1 { "1 server".to_owned() } else { format!("{} servers", addresses.len()) };
+    let leader = leader.and_then(|leader| servers.get(&leader));
+    let led = leader.map_or("no leader".to_owned(), |it| {
+        format!("led by {} at {} (term {})", it.id, it.address, it.main.term)
+    });
+    print(format_args!("cluster {id:016x}: {count}, {led}\n{health}\n"))?;
+
     let mut table = Table::new([
         "server",
         "address",
@@ -58,31 +44,88 @@ fn table(cluster: &Cluster, health: &Health) -> Table {
         "version",
         "state",
     ]);
-    for server in &cluster.0 {
-        table.row(row(server, cluster, health));
+    addresses.keys().for_each(|id| table.row(row(status, *id, leader)));
+    print(table)?;
+
+    if servers.values().any(|server| server.replicas_without_digest > 0) {
+        print(
+            "\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them",
+        )?;
     }
-    table
+    if !health.problems.is_empty() {
+        print(format_args!("\n! {}", health.problems.join("\n! ")))?;
+    }
+    let failures = servers.values().flat_map(|server| &server.failures);
+    let commands: BTreeSet<_> =
+        failures.filter_map(|it| Some((&it.group, it.index, it.command.as_ref()?))).collect();
+    commands.into_iter().try_for_each(|(group, index, command)| {
+        print(format_args!("  the command at index {index} of the group {group}: {command}"))
+    })
 }
 
-fn row(server: &ServerStatus, cluster: &Cluster, health: &Health) -> [String; 11] {
-    let report = server.report.as_ref().ok();
-    let reported = |cell: fn(&ServerReport) -> String| or_unknown(report.map(cell));
+fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [String; 11] {
+    let server = status.servers.get(&id);
+    let reported = |cell: fn(&ServerStatus) -> String| or_unknown(server.map(cell));
+    // The worst condition if there is a critical one, and otherwise what the leader is doing for the server.
+    let critical = server.and_then(|it| it.conditions.first()).filter(|it| it.severity == Severity::Critical);
+    let member = leader.and_then(|leader| leader.main.members.iter().find(|member| member.id == id));
+    let state =
+        member.and_then(|it| if it.role == ReplicaRole::Leader { Some("leading") } else { it.state() });
     [
-        or_unknown(server.node.map(|node| format!("n{node}"))),
-        report.map_or(&server.address, |report| &report.address).clone(),
-        report.map_or("no answer", |report| report.role.as_str()).to_owned(),
-        reported(|report| number(report.applied)),
-        or_unknown(server.node.and_then(|node| health.behind.get(&node)).copied().map(number)),
-        reported(|report| bytes(report.disk.log_bytes)),
-        reported(|report| or_unknown(report.disk.free_bytes.map(bytes))),
-        reported(|report| age(Duration::from_millis(report.uptime_ms))),
-        reported(|report| report.library_version.clone()),
-        reported(|report| version(report.state_version, report.known_state_version)),
-        cluster.state(server),
+        id.to_string(),
+        server.map_or(&status.addresses[&id], |server| &server.address).clone(),
+        server.map_or("no answer".to_owned(), |server| server.main.role.to_string()),
+        reported(|server| number(server.main.applied)),
+        or_unknown(status.health.behind.get(&id).copied().map(number)),
+        reported(|server| bytes(server.log_bytes)),
+        reported(|server| or_unknown(server.free_bytes.map(bytes))),
+        reported(|server| age(Duration::from_millis(server.uptime_ms))),
+        reported(|server| server.library_version.clone()),
+        reported(|server| version(&server.main)),
+        critical.map_or_else(|| or_unknown(state), |condition| condition.kind.to_string().replace('_', " ")),
     ]
 }
 
 /// Shows the active version of the state, and the latest one that the server's program supports if that is another.
-fn version(active: u32, known: u32) -> String {
+fn version(
+    ReplicaStatus { state_version: active, known_state_version: known, .. }: &ReplicaStatus,
+) -> String {
     if known == active { active.to_string() } else { format!("{active} (knows {known})") }
+}
+
+/// Shows the members of a group, and how far each of them is.
+pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
+    let ReplicaStatus { members, last, .. } = group.status()?;
+    let mut table = Table::new(["server", "role", ">matched", ">behind", ">last heard", "state"]);
+    for member in &members {
+        table.row([
+            member.id.to_string(),
+            member.role.to_string(),
+            or_unknown(member.matched.map(number)),
+            or_unknown(member.matched.map(|matched| number(last.saturating_sub(matched)))),
+            or_unknown(member.last_heard_ms.map(|time| format!("{}.{} s", time / 1_000, time % 1_000 / 100))),
+            or_unknown(member.state()),
+        ]);
+    }
+    if json { print_json(&members) } else { print(table) }
+}
+
+/// Shows where the named groups are, and which servers lead them.
+pub(crate) fn groups(admin: &Admin, json: bool) -> Result<(), Failure> {
+    let groups = admin.groups()?;
+    if groups.is_empty() && !json {
+        return print("the servers have no groups in addition to their own state");
+    }
+    let mut table = Table::new(["group", "name", "leader", ">applied", "replicas on", "state"]);
+    for group in &groups {
+        table.row([
+            group.id.to_string(),
+            group.name.clone(),
+            or_unknown(group.leader),
+            or_unknown(group.applied.map(number)),
+            group.servers.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" "),
+            if group.is_moving { "moving".to_owned() } else { String::new() },
+        ]);
+    }
+    if json { print_json(&groups) } else { print(table) }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate::client::{Operation, OperationError};
+use quorate::admin::{AdminError, Operation};
 use serde::Serialize;
 
 use crate::{failure::Failure, options::Options};
@@ -49,11 +49,12 @@ pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> 
 }
 
 /// Waits for the end of an operation. Meanwhile, a terminal shows what it waits for.
-pub(crate) fn wait(options: &Options, mut operation: Operation, bar: &ProgressBar) -> Result<(), Failure> {
+pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Failure> {
+    let bar = progress_bar("{spinner} {msg} ({elapsed})");
     let (begin, timeout) = (Instant::now(), options.timeout.unwrap_or(Duration::MAX));
     loop {
         match operation.wait(timeout.saturating_sub(begin.elapsed()).min(INTERVAL)) {
-            Err(OperationError::InProgress(obstacle)) if begin.elapsed() < timeout => {
+            Err(AdminError::InProgress(obstacle)) if begin.elapsed() < timeout => {
                 bar.set_message(obstacle);
                 bar.tick();
             }

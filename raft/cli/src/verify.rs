@@ -1,6 +1,6 @@
 //! `quorate verify`: finds replicas whose states differ.
 
-use quorate::{client::Admin, server::Comparison};
+use quorate::admin::{Admin, Comparison};
 
 use crate::{
     failure::Failure,
@@ -9,7 +9,7 @@ use crate::{
 
 pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), Failure> {
     let comparisons = match group {
-        Some(group) => vec![admin.verify_group(group)?],
+        Some(group) => vec![admin.group(group).verify()?],
         None => admin.verify()?,
     };
     if json {
@@ -22,8 +22,7 @@ pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), 
 
 /// Returns whether all replicas are known to be equal. A single replica has nothing to differ from.
 fn is_verified(comparison: &Comparison) -> bool {
-    let is_alone = comparison.states.is_empty() && comparison.unchecked.len() == 1;
-    is_alone || (comparison.states.len() == 1 && comparison.unchecked.is_empty())
+    comparison.is_alone() || (comparison.states.len() == 1 && comparison.unchecked.is_empty())
 }
 
 /// Prints the groups that need attention, and only counts the others, because there may be thousands.

@@ -67,6 +67,7 @@ pub struct Progress {
 
 /// How a leader sends appends to one follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "lowercase"))]
 pub enum ProgressState {
     /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
     Probe,

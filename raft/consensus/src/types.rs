@@ -5,7 +5,7 @@ use core::{fmt, ops::Add};
 /// The id of a node. It is unique in the cluster, and is never used again after the node was removed.
 ///
 /// 0 is not a valid id, because the wire format uses it for "none". [`Config`](super::Config) refuses it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct NodeId(pub u64);
 

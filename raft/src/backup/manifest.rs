@@ -8,9 +8,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{group::GroupId, protocol::hexadecimal};
+use crate::{
+    consensus::NodeId,
+    group::{GroupId, describe_group},
+    util::hexadecimal,
+};
 
-/// The contents of a backup. The `Display` implementation prints them as a table.
+/// The contents of a backup. The `Display` implementation prints a line for each server and each group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
@@ -20,7 +24,7 @@ pub struct Manifest {
     /// When the states were copied, in milliseconds since 1970.
     pub clock_ms: u64,
     /// The address of each server, by node id.
-    pub servers: BTreeMap<u64, String>,
+    pub servers: BTreeMap<NodeId, String>,
     /// The version of this library that wrote the backup.
     pub library_version: String,
     /// The groups, ordered by id. The first one has the metadata.
@@ -33,7 +37,7 @@ pub struct Manifest {
 pub struct GroupManifest {
     /// The id of the group. [`GroupId::METADATA`] contains the list of servers and groups.
     pub id: GroupId,
-    /// The name of the group. It is empty for the main group.
+    /// The name of the group.
     pub name: String,
     /// The index of the last entry that the state contains.
     pub index: u64,
@@ -50,16 +54,6 @@ pub struct GroupManifest {
     pub error: Option<String>,
 }
 
-/// The progress of a backup that is being written or restored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct Progress {
-    /// The number of bytes of states that were copied.
-    pub bytes: u64,
-    /// The number of groups that were begun.
-    pub groups: u64,
-}
-
 impl Manifest {
     /// Returns the groups whose states could not be saved.
     pub fn missing(&self) -> impl Iterator<Item = &GroupManifest> {
@@ -68,11 +62,10 @@ impl Manifest {
 
     /// Returns a line for each group that is missing. Each begins with a line break.
     pub(super) fn list_missing(&self) -> String {
-        let line = |group: &GroupManifest| match (group.id, group.error.as_deref().unwrap_or_default()) {
-            (GroupId::MAIN, error) => format!("\n  ! the state of the main group is missing: {error}"),
-            (_, error) => format!("\n  ! the group {} is missing: {error}", group.name),
+        let line = |group: &GroupManifest| {
+            Some(format!("\n  ! {} is missing: {}", describe_group(&group.name), group.error.as_ref()?))
         };
-        self.missing().map(line).collect::<Vec<_>>().concat()
+        self.groups.iter().filter_map(line).collect()
     }
 }
 
@@ -82,18 +75,13 @@ impl fmt::Display for Manifest {
         // `humantime` cannot print a time after the year 9999.
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(*clock_ms.min(&253_402_300_799_000));
         let time = humantime::format_rfc3339_seconds(time);
-        writeln!(f, "cluster {cluster:016x}, backed up at {time} by version {library_version}")?;
+        write!(f, "cluster {cluster:016x}, backed up at {time} by version {library_version}")?;
         for (node, address) in servers {
-            writeln!(f, "  n{node}  {address}")?;
+            write!(f, "\n  {node} at {address}")?;
         }
-        let width =
-            groups.iter().map(|group| group.name.chars().count()).max().unwrap_or_default().clamp(6, 200);
-        write!(f, "  {:width$}  {:>12}  {:>6}  {:>7}  {:>15}", "group", "index", "term", "version", "bytes")?;
-        for GroupManifest { id, name, index, term, state_version, bytes, .. } in
-            groups.iter().filter(|group| group.error.is_none())
-        {
-            let name = if *id == GroupId::MAIN { "(main)" } else { name };
-            write!(f, "\n  {name:width$}  {index:>12}  {term:>6}  {state_version:>7}  {bytes:>15}")?;
+        let saved = groups.iter().filter(|group| group.error.is_none());
+        for GroupManifest { name, index, term, state_version, bytes, .. } in saved {
+            write!(f, "\n  {name}: {bytes} bytes of version {state_version}, up to entry {index}@{term}")?;
         }
         f.write_str(&self.list_missing())
     }

@@ -5,11 +5,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{BackupError, Manifest};
-use crate::env::{
-    file_system,
-    fs::{self, File},
-    sync_directories_above,
+use super::{Manifest, USE};
+use crate::{
+    data_dir::RecoveryError,
+    env::{
+        file_system,
+        fs::{self, File},
+        sync_directories_above,
+    },
 };
 
 /// The destination of one backup.
@@ -29,14 +32,14 @@ enum Sink {
 
 impl Output {
     /// Follows links. Writes into a pipe or a device, and replaces any other file.
-    pub(crate) fn create(path: &Path) -> Result<Self, BackupError> {
-        let failed = |source| BackupError::File { path: path.to_owned(), source };
-        if let Some(stream) = fs::open_special(path).map_err(failed)? {
+    pub(crate) fn create(path: &Path) -> Result<Self, RecoveryError> {
+        let failed = RecoveryError::io(USE, path);
+        if let Some(stream) = fs::open_special(path).map_err(&failed)? {
             return Ok(Self { path: path.to_owned(), ..Self::of_stream(stream) });
         }
         let path = fs::follow_links(path);
         let file = File::create_locked(&with_suffix(&path, ".unfinished")).map_err(failed)?;
-        let file = file.ok_or_else(|| BackupError::InUse(path.clone()))?;
+        let file = file.ok_or_else(|| RecoveryError::BackupInUse(path.clone()))?;
         Ok(Self { path, sink: Sink::File(file), is_empty: true, failure: None })
     }
 
@@ -55,30 +58,28 @@ impl Output {
 
     /// Ends the backup that was `written`, or deletes it after an error of its source. An earlier file with the same name
     /// remains then. It also remains if groups are missing, because it may have the only copy of them.
-    pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), BackupError> {
+    pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), RecoveryError> {
         let Self { mut path, sink, failure, .. } = self;
-        let failed = |path: &Path, source| BackupError::File { path: path.to_owned(), source };
-        let mut written = match failure {
-            Some(failure) => Err(failed(&path, failure)),
-            None => written.map_err(BackupError::NotTaken),
-        };
         let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();
+        let mut written = match failure {
+            Some(failure) => Err(RecoveryError::io(USE, &path)(failure)),
+            None => written.map(drop).map_err(RecoveryError::BackupFailed),
+        };
         if let Sink::File(file) = &sink {
             let unfinished = with_suffix(&path, ".unfinished");
             let is_free = || File::open(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
             if !missing.is_empty() && !is_free() {
                 path = with_suffix(&path, ".incomplete");
             }
-            written = written.and_then(|it| {
-                publish(file, &unfinished, &path).map(|()| it).map_err(|error| failed(&path, error))
-            });
+            let failed = RecoveryError::io(USE, &path);
+            written = written.and_then(|()| publish(file, &unfinished, &path).map_err(failed));
             if written.is_err() {
                 // If this fails, the file only uses disk space, and the next backup with this name removes it.
                 let _removed = file_system().remove(&unfinished);
             }
         }
         written?;
-        if missing.is_empty() { Ok(()) } else { Err(BackupError::Incomplete { path, missing }) }
+        if missing.is_empty() { Ok(()) } else { Err(RecoveryError::BackupIncomplete(path, missing)) }
     }
 
     /// Calls the file or the stream, and records its error.

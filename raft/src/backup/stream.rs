@@ -9,9 +9,8 @@ use blake2::{Blake2b512, Digest as _};
 use serde::de::DeserializeOwned;
 
 use super::{
-    error::ReadError,
-    manifest::{GroupManifest, Manifest, Progress},
-    tar,
+    manifest::{GroupManifest, Manifest},
+    tar::{self, ReadError},
 };
 
 /// The name of the first member. Its number is the version of the format.
@@ -38,8 +37,10 @@ pub(super) enum Kind {
 #[derive(Default)]
 pub(super) struct Contents {
     pub(super) manifest: Manifest,
-    pub(super) progress: Progress,
-    last: Option<Kind>,
+    /// The size of all states.
+    pub(super) bytes: u64,
+    /// The kind of the last member.
+    pub(super) last: Option<Kind>,
     /// The hash of the last group's state, and the number of its parts.
     state: (Blake2b512, u64),
 }
@@ -48,7 +49,7 @@ impl Contents {
     /// Returns the name of the next member if it has this kind, and `None` if no such member may follow. A group's directory has
     /// the number of its position in the backup.
     fn next_name(&self, kind: Kind) -> Option<String> {
-        let groups = self.progress.groups;
+        let groups = self.manifest.groups.len();
         Some(match (self.last, kind) {
             (None, Kind::Cluster) => FIRST_NAME.to_owned(),
             (None | Some(Kind::Manifest), _) | (_, Kind::Cluster) => return None,
@@ -68,7 +69,7 @@ impl Contents {
                 hash.update(content);
                 *parts += 1;
                 group.bytes = group.bytes.saturating_add(content.len() as u64);
-                self.progress.bytes += content.len() as u64;
+                self.bytes += content.len() as u64;
             }
             (Kind::Error, Some(group)) => group.error = Some(String::from_utf8_lossy(content).into_owned()),
             (_, Some(group)) => {
@@ -79,10 +80,7 @@ impl Contents {
         }
         match kind {
             Kind::Cluster => self.manifest = parse(content)?,
-            Kind::Group => {
-                groups.push(parse(content)?);
-                self.progress.groups += 1;
-            }
+            Kind::Group => groups.push(parse(content)?),
             Kind::Manifest => groups.sort_by_key(|group| group.id),
             Kind::State | Kind::Error => {}
         }
@@ -216,16 +214,11 @@ impl Write for BackupWriter<'_> {
 }
 
 /// Copies a backup, and checks it. The copy gets its manifest only if that is right.
-pub(crate) fn copy(
-    from: impl Read,
-    output: &mut dyn Write,
-    mut progress: impl FnMut(Progress),
-) -> Result<Manifest, CopyError> {
+pub(crate) fn copy(from: impl Read, output: &mut dyn Write) -> Result<Manifest, CopyError> {
     let mut from = BackupReader::new(from);
     loop {
         let (kind, name, content) = from.next()?;
         tar::write_member(output, &name, &content)?;
-        progress(from.contents.progress);
         if kind == Kind::Manifest {
             tar::write_end(output)?;
             return Ok(from.contents.manifest);

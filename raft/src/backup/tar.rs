@@ -4,8 +4,6 @@
 
 use std::io::{self, Read, Write};
 
-use super::error::ReadError;
-
 const BLOCK_BYTES: usize = 512;
 
 /// The maximum size of a member. The manifest, which has an entry for each group, must fit into one.
@@ -13,6 +11,19 @@ const MEMBER_BYTES_MAX: usize = 1 << 28;
 
 /// A tar file ends with two empty blocks.
 const END: [u8; 2 * BLOCK_BYTES] = [0; 2 * BLOCK_BYTES];
+
+/// Why the next member of a backup could not be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Damaged(&'static str),
+}
+
+impl ReadError {
+    pub(super) const CHANGED: Self = Self::Damaged("a part of it does not match its checksum");
+}
 
 /// Returns the header of a file that only its owner may read. `name` has at most 100 bytes.
 fn header(name: &str, size: usize) -> [u8; BLOCK_BYTES] {

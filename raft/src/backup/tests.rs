@@ -8,6 +8,7 @@ use super::{stream::PART_BYTES, *};
 use crate::{
     Server,
     data_dir::{example, initial_snapshot},
+    group::MAIN_NAME,
     logging::discard,
     sessions::SystemState,
 };
@@ -28,7 +29,7 @@ fn stream() -> Vec<u8> {
         output.write_all(b"the first half").and_then(|()| output.flush())?;
         Err(io::Error::other("it cannot be encoded"))
     };
-    stream.add_group(&group(1, ""), fail).unwrap();
+    stream.add_group(&group(1, MAIN_NAME), fail).unwrap();
     stream.add_group(&group(2, "orders"), |output| output.write_all(b"paint the fence")).unwrap();
     stream.finish().unwrap();
     bytes
@@ -57,7 +58,7 @@ fn a_source_or_an_output_that_fails_is_an_error_and_no_missing_group() {
     assert!(matches!(copied, Err(CopyError::Source(_))));
     let mut room = &mut [0; 3_000][..];
     let mut backup = BackupWriter::begin(&mut room, &cluster()).unwrap();
-    assert!(backup.add_group(&group(0, ""), |output| output.write_all(&[7; 1_000])).is_err());
+    assert!(backup.add_group(&group(0, "(metadata)"), |output| output.write_all(&[7; 1_000])).is_err());
     assert_eq!(backup.manifest().missing().count(), 0);
 }
 
@@ -67,14 +68,14 @@ fn a_backup_tells_what_it_contains() {
     let orders = &manifest.groups[2];
     assert_eq!((&orders.name[..], orders.bytes, orders.blake2b.len()), ("orders", 15, 128));
     let text = manifest.to_string();
-    assert!(text.ends_with("! the state of the main group is missing: it cannot be encoded"), "{text}");
+    assert!(text.ends_with("! the main group is missing: it cannot be encoded"), "{text}");
     assert!(text.starts_with("cluster 0000000000000007, backed up at 2023-11-14T22:13:20Z"), "{text}");
     assert!(Manifest { clock_ms: u64::MAX, ..manifest }.to_string().contains("9999"));
 }
 
 #[test]
 fn every_changed_byte_is_noticed() {
-    let mut bytes = stream();
+    let mut bytes = small();
     for at in 0..bytes.len() {
         for bit in [0x01, 0x80] {
             bytes[at] ^= bit;
@@ -87,7 +88,7 @@ fn every_changed_byte_is_noticed() {
 
 #[test]
 fn every_truncation_and_a_second_backup_are_noticed_but_the_rest_of_a_device_is_ignored() {
-    let bytes = stream();
+    let bytes = small();
     for length in 0..bytes.len() {
         let error = backup(&bytes[..length]).verify().unwrap_err().to_string();
         assert!(error.contains("cannot be restored: it is cut short"), "{length} bytes: {error}");
@@ -100,7 +101,9 @@ fn every_truncation_and_a_second_backup_are_noticed_but_the_rest_of_a_device_is_
 fn large_states_are_cut_into_parts_whose_order_is_checked() {
     let mut bytes = Vec::new();
     let mut writer = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
-    writer.add_group(&group(0, ""), |output| output.write_all(&vec![7; 2 * PART_BYTES + 1])).unwrap();
+    writer
+        .add_group(&group(0, "(metadata)"), |output| output.write_all(&vec![7; 2 * PART_BYTES + 1]))
+        .unwrap();
     writer.finish().unwrap();
     let mut reader = BackupReader::new(&bytes[..]);
     let members = [(); 6].map(|()| reader.next().unwrap());
@@ -124,14 +127,38 @@ fn a_directory_cannot_be_started_until_the_manifest_is_checked_and_the_loss_acce
     twice[bytes.windows(6).position(|word| word == br#""id":2"#).unwrap() + 5] = b'0';
     for damaged in [&changed[..], &twice, &bytes[..bytes.len() - 1]] {
         let error = backup(damaged).accept_loss().restore(directory.path(), |_| {}).unwrap_err();
-        assert!(matches!(error, BackupError::Damaged { .. }), "{error}");
+        assert!(matches!(error, RecoveryError::BackupDamaged(..)), "{error}");
         start().unwrap_err();
     }
     let error = backup(&bytes).restore(directory.path(), |_| {}).unwrap_err();
-    assert!(matches!(&error, BackupError::Loss(groups) if groups.contains("the main group")), "{error}");
+    assert!(
+        matches!(&error, RecoveryError::LossNotAccepted(groups) if groups.contains("the main group")),
+        "{error}"
+    );
     start().unwrap_err();
     backup(&bytes).accept_loss().restore(directory.path(), |_| {}).unwrap();
     start().unwrap().call(()).unwrap();
+}
+
+#[test]
+fn a_backup_with_right_hashes_that_cannot_be_restored_is_not_verified() {
+    let mut metadata = Vec::new();
+    initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1))(&mut metadata).unwrap();
+    let (intact, undecodable) = (&metadata[..], &metadata[..metadata.len() - 1]);
+    // Each case has the ids of the groups, and the state that all of them have.
+    let cases: [(&[u32], &[u8]); 4] =
+        [(&[], intact), (&[1, 0], intact), (&[0], undecodable), (&[0, 2, 2], intact)];
+    for (ids, state) in cases {
+        let (directory, mut bytes) = (tempfile::tempdir().unwrap(), Vec::new());
+        let mut writer = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
+        for id in ids {
+            writer.add_group(&group(*id, "any"), |output| output.write_all(state)).unwrap();
+        }
+        writer.finish().unwrap();
+        for result in [backup(&bytes).verify(), backup(&bytes).restore(directory.path(), |_| {})] {
+            assert!(matches!(result, Err(RecoveryError::BackupDamaged(..))), "{ids:?}: {result:?}");
+        }
+    }
 }
 
 fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
@@ -145,7 +172,7 @@ fn names(directory: &TempDir) -> Vec<PathBuf> {
     fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name().into()).collect()
 }
 
-fn save(path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
+fn save(path: &Path, bytes: &[u8]) -> Result<(), RecoveryError> {
     let mut output = Output::create(path)?;
     let written = output.write_all(bytes).map(|()| cluster());
     output.finish(written.map_err(|_| "the connection is lost".to_owned()))
@@ -156,7 +183,7 @@ fn a_file_has_its_name_when_it_is_complete() {
     let (directory, path) = file(b"the backup of yesterday");
     let mut output = Output::create(&path).unwrap();
     output.write_all(b"to").unwrap();
-    assert!(matches!(save(&path, b""), Err(BackupError::InUse(_))), "one at a time");
+    assert!(matches!(save(&path, b""), Err(RecoveryError::BackupInUse(_))), "one at a time");
     let stopped = output.finish(Err("the cluster has no leader".to_owned()));
     assert!(stopped.unwrap_err().to_string().contains("no leader"));
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
@@ -191,7 +218,7 @@ fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
         assert!(latest.is_symlink() && fs::read(&file).unwrap() == content);
     }
     fs::remove_file(&file).and_then(|()| symlink(&latest, &file)).unwrap();
-    assert!(matches!(save(&latest, b"a loop"), Err(BackupError::File { .. })));
+    assert!(matches!(save(&latest, b"a loop"), Err(RecoveryError::Io { .. })));
 }
 
 #[test]
@@ -199,7 +226,7 @@ fn a_backup_in_which_groups_are_missing_replaces_no_other() {
     let (directory, path) = file(b"the backup of yesterday");
     for (asked, written) in [("small.backup", "small.backup.incomplete"), ("new.backup", "new.backup")] {
         let mut output = Output::create(&directory.path().join(asked)).unwrap();
-        let manifest = copy(&stream()[..], &mut output, |_| {}).unwrap();
+        let manifest = copy(&stream()[..], &mut output).unwrap();
         let error = output.finish(Ok(manifest)).unwrap_err().to_string();
         assert!(
             error.contains(&format!("{written} is incomplete")) && error.contains("main group"),

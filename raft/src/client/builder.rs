@@ -8,20 +8,20 @@ use crate::transport::{
     tcp::{Secret, SecretError},
 };
 
-/// Configures how a [`Client`](super::Client) or an [`Admin`](super::Admin) connects to its cluster.
-/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](super::Admin::builder) return one.
+/// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
+/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return one.
 #[must_use = "call `connect` to use it"]
-pub struct ConnectionBuilder<T> {
+pub struct ClientBuilder<T> {
     addresses: Vec<String>,
     tcp: TcpOptions,
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
     cluster_id: Option<u64>,
     follows_restores: bool,
     connects: PhantomData<fn() -> T>,
 }
 
-impl<T> ConnectionBuilder<T> {
-    pub(super) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
+impl<T> ClientBuilder<T> {
+    pub(crate) fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>, timeout: Duration) -> Self {
         let addresses = addresses.into_iter().map(Into::into).collect();
         Self {
             addresses,
@@ -33,7 +33,7 @@ impl<T> ConnectionBuilder<T> {
         }
     }
 
-    pub(super) fn into_pool(self) -> Arc<ConnectionPool> {
+    pub(crate) fn into_pool(self) -> Arc<ConnectionPool> {
         ConnectionPool::new(
             self.tcp,
             ClusterPin::of_client(self.cluster_id, self.follows_restores),
@@ -86,7 +86,7 @@ impl<T> ConnectionBuilder<T> {
     }
 
     /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a [`Client`](super::Client), and 5
-    /// seconds for an [`Admin`](super::Admin). An [operation](super::Operation) also fails if no server knows a leader
+    /// seconds for an [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) also fails if no server knows a leader
     /// that could begin it within this time. Apart from that, its duration is not limited.
     /// [`Duration::MAX`] means that there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {

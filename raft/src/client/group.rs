@@ -5,7 +5,6 @@ use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
 use super::{
     connection::{ConnectionPool, Target},
     leadership::GroupLeadership,
-    operation::{Operation, Operations},
     pending::Pending,
     read::Reader,
     route::GroupRoute,
@@ -44,8 +43,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for each read. That
 /// is fine for small states and for tools. For a command, the server sends only the reply.
 ///
-/// The methods that administer a group, such as [`transfer`](Self::transfer) and [`begin_epoch`](Self::begin_epoch),
-/// need the [role](crate::guide::security#roles) of an admin.
+/// An [`Admin`](crate::admin::Admin) moves and repairs groups.
 ///
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
 /// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
@@ -54,8 +52,8 @@ pub struct Group<S> {
     session: Arc<Session>,
     /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
-    operations: Operations,
-    timeout: Duration,
+
+    pub(crate) timeout: Duration,
     reads: ReadOptions,
     /// Whether all reads go to the first server that answers, and not to the leader.
     reads_from_followers: bool,
@@ -64,17 +62,12 @@ pub struct Group<S> {
 
 impl<S: State> Group<S> {
     /// Returns a handle for a program that runs a server.
-    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool, operations: Operations) -> Self {
+    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
         let target = Target::new(slot.name.clone(), Some(slot.group));
-        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), operations, TIMEOUT, None)
+        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), TIMEOUT, None)
     }
 
-    pub(super) fn new(
-        route: GroupRoute,
-        operations: Operations,
-        timeout: Duration,
-        barrier: Option<Arc<CloseBarrier>>,
-    ) -> Self {
+    pub(super) fn new(route: GroupRoute, timeout: Duration, barrier: Option<Arc<CloseBarrier>>) -> Self {
         let route = Arc::new(route);
         let session =
             Arc::new(Session::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref()));
@@ -82,7 +75,6 @@ impl<S: State> Group<S> {
             route,
             session,
             barrier,
-            operations,
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
             reads_from_followers: false,
@@ -93,14 +85,14 @@ impl<S: State> Group<S> {
     /// Returns a handle to the named group `name`, which uses the same connections.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::new(Target::new(name, None), Arc::clone(&self.route.pool), None);
-        Group::new(route, self.operations.clone(), self.timeout, self.barrier.clone())
+        Group::new(route, self.timeout, self.barrier.clone())
     }
 
     fn write<T: 'static>(&self, command: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Pending<T> {
         Pending::new(Write { route: Arc::clone(&self.route), call: self.session.call(command), decode })
     }
 
-    pub(super) fn pool(&self) -> &ConnectionPool {
+    pub(crate) fn pool(&self) -> &Arc<ConnectionPool> {
         &self.route.pool
     }
 
@@ -315,7 +307,9 @@ impl<S: State> Group<S> {
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group
     /// are greater than all earlier ones. The leader gets a new guard.
     ///
-    /// Call this if resources refuse the tokens of the group because they have seen greater ones. This happens if **all**
+    /// This needs the [role](crate::guide::security#roles) of an admin.
+    ///
+    /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens if **all**
     /// servers were reset to an earlier state, for example because the disks of their virtual machines were restored. It
     /// is not necessary after creating a new cluster, which begins with a new epoch.
     ///
@@ -335,28 +329,7 @@ impl<S: State> Group<S> {
         self.write(command.into(), decode).wait(self.timeout)
     }
 
-    /// Transfers the group's leadership to the replica on another server. `server` is the address of that server or its
-    /// id (`n3`). The operation is refused if that replica is not [healthy](crate::guide::health#operations).
-    pub fn transfer(&self, server: impl Into<String>) -> Operation {
-        self.operations.transfer(Arc::clone(&self.route.target), server.into())
-    }
-
-    /// Moves a replica of a named group from the server `old` to the server `new`. Both are given by their addresses or
-    /// their ids (`n3`). The main group has a replica on every server.
-    ///
-    /// The group continues to work meanwhile. When the operation has finished, the new server has a complete copy, and
-    /// the group no longer needs the old one. To cancel the move before that, move the replica back.
-    pub fn move_replica(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
-        self.operations.move_replica(Arc::clone(&self.route.target), old.into(), new.into())
-    }
-
-    /// Skips the command at `index` of the group's log, at which all replicas have [failed](NodeStatus::failure): see
-    /// [`Admin::skip`](super::Admin::skip).
-    pub fn skip(&self, index: u64) -> Operation {
-        self.operations.skip(Arc::clone(&self.route.target), index)
-    }
-
-    /// Returns the name of the group. It is empty for the main group.
+    /// Returns the name of the group. That of the main group is `main`.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.route.target.name
@@ -369,10 +342,12 @@ impl<S: State> Group<S> {
         self.route.target.id()
     }
 
-    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no replica here.
+    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no replica here, as in
+    /// a [`Client`](super::Client). A server always has one of the main group, even after it has stopped.
     #[must_use]
     pub fn status(&self) -> Option<NodeStatus> {
-        Some(self.route.replica()?.node.status())
+        let slot = self.route.slot.as_ref()?;
+        Some(slot.replica().or_else(|| slot.latest())?.node.status())
     }
 
     /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this process. It is
@@ -383,7 +358,20 @@ impl<S: State> Group<S> {
     }
 
     /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when it steps
-    /// down: see [`Server::leadership`](crate::Server::leadership).
+    /// down. Use it for work that only one server may do at a time, as in the example `workers`.
+    ///
+    /// ```no_run
+    /// # use quorate::{LeadershipChange, Replicated, Server};
+    /// # fn example<R: Replicated>(server: &Server<R>, send_next_mail: impl Fn(quorate::FencingToken)) {
+    /// for change in server.leadership() {
+    ///     if let LeadershipChange::Started(guard) = change {
+    ///         while guard.is_held() {
+    ///             send_next_mail(guard.token()); // one short step
+    ///         }
+    ///     }
+    /// }
+    /// # }
+    /// ```
     ///
     /// Each group has its own leader and its own fencing tokens. While this server has no replica of the group, the
     /// iterator waits until it has one again. For a [`Client`](super::Client), it is empty.
@@ -393,11 +381,17 @@ impl<S: State> Group<S> {
     }
 }
 
+/// So a function can take a group, a [`Server`](crate::Server) or a [`Client`](super::Client) alike.
+impl<S> AsRef<Self> for Group<S> {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
 impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
-        let (route, session, operations) =
-            (Arc::clone(&self.route), Arc::clone(&self.session), self.operations.clone());
-        Self { route, session, barrier: self.barrier.clone(), operations, ..*self }
+        let (route, session) = (Arc::clone(&self.route), Arc::clone(&self.session));
+        Self { route, session, barrier: self.barrier.clone(), ..*self }
     }
 }
 

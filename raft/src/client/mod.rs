@@ -1,14 +1,12 @@
-//! The handles through which programs use a cluster: [`Group`] for a replicated state, [`Client`] for programs that do not
-//! run a server, and [`Admin`] for operators. [The guide](crate::guide::clients) shows how to use them.
+//! The handles through which programs use a cluster: [`Group`] for a replicated state, and [`Client`] for programs that do not
+//! run a server. [The guide](crate::guide::clients) shows how to use them.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
-mod admin;
 mod builder;
 mod connection;
 mod group;
 mod leadership;
-mod operation;
 mod pending;
 mod queries;
 mod read;
@@ -17,24 +15,17 @@ mod session;
 mod watermark;
 mod write;
 
-use std::{fmt, ops::Deref, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-pub(crate) use self::admin::{Impairment, Reports, report_in};
-use self::{admin::RemoteAdmin, connection::Target, route::GroupRoute, session::CloseBarrier};
-pub use self::{
-    admin::{Admin, Health, ServerStatus},
-    builder::ConnectionBuilder,
-    group::Group,
-    leadership::GroupLeadership,
-    operation::{Operation, OperationError},
-    pending::Pending,
-};
+pub use self::{builder::ClientBuilder, group::Group, leadership::GroupLeadership, pending::Pending};
 pub(crate) use self::{
-    admin::{Comparer, Contact},
-    connection::Download,
-    connection::{ClusterPin, Connection, ConnectionPool, Forwarder, RpcError},
-    operation::{AdminBackend, Obstacle, Operations, refused, spawn as spawn_operation},
+    connection::{
+        ClusterPin, Connection, ConnectionPool, Download, Forwarder, Preference, Router, RpcError, Target,
+        value_in,
+    },
+    pending::Progress,
 };
+use self::{route::GroupRoute, session::CloseBarrier};
 use crate::typed::State;
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the
@@ -62,22 +53,22 @@ pub struct Client<S> {
     main: Group<S>,
 }
 
-impl<S: State> ConnectionBuilder<Client<S>> {
+impl<S: State> ClientBuilder<Client<S>> {
     /// Returns the client. It opens a connection only when it is used for the first time.
     #[must_use]
     pub fn connect(self) -> Client<S> {
         let (timeout, pool) = (self.timeout, self.into_pool());
-        let operations = Operations(Arc::new(RemoteAdmin::new(&pool, timeout)));
+
         let route = GroupRoute::new(Target::main(), pool, None);
-        Client { main: Group::new(route, operations, timeout, Some(Arc::new(CloseBarrier::new()))) }
+        Client { main: Group::new(route, timeout, Some(Arc::new(CloseBarrier::new()))) }
     }
 }
 
 impl<S: State> Client<S> {
     /// Returns a builder for a client of the cluster to which the servers at `addresses` belong. At least one of them
     /// must be running when the client first connects.
-    pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ConnectionBuilder<Self> {
-        ConnectionBuilder::new(addresses, group::TIMEOUT)
+    pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
+        ClientBuilder::new(addresses, group::TIMEOUT)
     }
 
     /// Returns a client for servers that run without a secret. For other servers, use [`builder`](Self::builder).
@@ -86,11 +77,17 @@ impl<S: State> Client<S> {
     }
 
     /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was
-    /// [given](ConnectionBuilder::cluster_id). It changes only when the client follows a cluster that was restored or
+    /// [given](ClientBuilder::cluster_id). It changes only when the client follows a cluster that was restored or
     /// recovered from its own. Commands that the old cluster has acknowledged may be lost then.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         self.main.pool().pin().id()
+    }
+
+    /// Like [`Group::with_timeout`], but returns a client.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { main: self.main.with_timeout(timeout) }
     }
 
     /// Returns a handle to the [group](crate::Server::group) with this name.
@@ -107,6 +104,12 @@ impl<S> Deref for Client<S> {
     type Target = Group<S>;
 
     fn deref(&self) -> &Group<S> {
+        &self.main
+    }
+}
+
+impl<S> AsRef<Group<S>> for Client<S> {
+    fn as_ref(&self) -> &Group<S> {
         &self.main
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use crate::typed::CallError;
 
-/// The result of a command, a read or an [operation](super::Operation) that is in progress. The methods whose names end
+/// The result of a command, a read or an [operation](crate::admin::Operation) that is in progress. The methods whose names end
 /// with `_async` return it.
 ///
 /// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future has no
@@ -28,13 +28,13 @@ pub struct Pending<T, E = CallError>(Box<dyn Progress<T, E>>);
 
 /// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better whether
 /// another attempt fits into its timeout.
-pub(super) trait Progress<T, E>: Send {
+pub(crate) trait Progress<T, E>: Send {
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
 }
 
 impl<T, E> Pending<T, E> {
-    pub(super) fn new(progress: impl Progress<T, E> + 'static) -> Self {
+    pub(crate) fn new(progress: impl Progress<T, E> + 'static) -> Self {
         Self(Box::new(progress))
     }
 

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, mem, sync::Arc};
 
 use super::{
     connection::{Router, RpcResult},
-    route::cluster_refusal,
+    route::error_in,
 };
 use crate::{
     env::sync::{Mutex, MutexGuard, unlocked},
@@ -91,9 +91,7 @@ fn send(router: &Arc<Router>, mut queries: Vec<Query>, on_end: Box<dyn FnOnce(Ve
     let on_response = move |result: RpcResult| {
         let result = result.and_then(|response| match response {
             Response::Read { results, index } if !results.is_empty() => Ok((results, index)),
-            Response::Refused { reason, .. } => Err(cluster_refusal(reason)),
-            Response::Unknown => Err(CallError::UNDECIDED),
-            _ => Ok((vec![ReadResult::UnknownCommand], 0)),
+            response => Err(error_in(&response)),
         });
         let outcomes: Vec<_> = match result {
             Ok((results, index)) => results.into_iter().map(|result| served(result, index)).collect(),

@@ -14,7 +14,7 @@ use super::{
     watermark::ReadWatermark,
 };
 use crate::{
-    protocol::{Batch, GroupRequest, Reason, Replies, Response},
+    protocol::{Batch, GroupRequest, Replies, Response},
     replica::{Replica, ReplicaSlot},
     runtime::{RefusalReason, StopReason, Ticket},
     typed::CallError,
@@ -80,7 +80,7 @@ impl GroupRoute {
     }
 
     fn ended(&self) -> Option<CallError> {
-        self.slot.as_ref()?.ended().map(CallError::from)
+        self.slot.as_ref()?.ended()
     }
 
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other servers.
@@ -151,18 +151,21 @@ impl Route for GroupRoute {
 }
 
 fn replies_in(response: Response) -> Result<Replies, CallError> {
-    match response {
-        Response::Applied(replies) => Ok(replies),
-        Response::Refused { reason, .. } => Err(cluster_refusal(reason)),
-        Response::NotUnderstood => Err(Reason::UnknownCommand.into()),
-        _ => Err(CallError::UNDECIDED),
-    }
+    if let Response::Applied(replies) = response { Ok(replies) } else { Err(error_in(&response)) }
 }
 
-/// Converts the refusal of one server into one of the cluster. If this server cannot serve a request, another one may.
-pub(super) fn cluster_refusal(reason: Reason) -> CallError {
-    match reason {
-        Reason::NotLeader | Reason::Stopped | Reason::ReadTimeout => Reason::NoLeader.into(),
-        other => other.into(),
+/// Converts the response of one server that has not served a command or a read into an error of the cluster. If this server
+/// cannot serve it, another one may.
+pub(super) const fn error_in(response: &Response) -> CallError {
+    use RefusalReason::{NoLeader, NotLeader, ReadTimeout, Stopped, UnknownCommand};
+    match *response {
+        Response::Refused { reason: NotLeader | Stopped | ReadTimeout, .. } | Response::NoReplica => {
+            CallError::refused(NoLeader)
+        }
+        Response::Refused { reason, .. } => CallError::refused(reason),
+        Response::GroupRemoved => CallError::GroupRemoved,
+        Response::Forbidden(needs) => CallError::Forbidden { needs },
+        Response::NotUnderstood => CallError::refused(UnknownCommand),
+        _ => CallError::UNDECIDED,
     }
 }

@@ -8,9 +8,9 @@ use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
 use crate::{
+    admin::Event,
     env::{self, sync::Mutex},
     logging::Pairs,
-    protocol::EventReport,
 };
 
 /// The maximum number of events.
@@ -19,7 +19,7 @@ const EVENTS_MAX: usize = 200;
 /// The events. All clones share them. Loggers must be unwind safe. This one is, because a panic does not change the
 /// list.
 #[derive(Clone, Default)]
-pub(crate) struct EventLog(Arc<AssertUnwindSafe<Mutex<VecDeque<EventReport>>>>);
+pub(crate) struct EventLog(Arc<AssertUnwindSafe<Mutex<VecDeque<Event>>>>);
 
 impl EventLog {
     /// Returns a logger that keeps events, and passes all messages to `logger`.
@@ -28,11 +28,11 @@ impl EventLog {
     }
 
     /// Returns all events in the order in which they happened.
-    pub(super) fn list(&self) -> Vec<EventReport> {
+    pub(super) fn list(&self) -> Vec<Event> {
         self.0.lock().iter().cloned().collect()
     }
 
-    fn record(&self, event: EventReport) {
+    fn record(&self, event: Event) {
         let mut events = self.0.lock();
         if events.len() >= EVENTS_MAX {
             // Remove the oldest event of the most frequent kind. This way, a flood of warnings does not remove the
@@ -62,7 +62,7 @@ impl Drain for RecordingDrain {
                 let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
                 let text = format!("{}{of_group}", record.msg());
                 let (clock_ms, kind) = (env::unix_millis(), kind.to_owned());
-                self.events.record(EventReport { clock_ms, kind, text });
+                self.events.record(Event { clock_ms, kind, text });
             }
         }
         Drain::log(&self.logger, record, of_logger)

@@ -9,16 +9,15 @@ use slog::error;
 
 use super::{Cluster, PAUSE, RESPONSE_TIMEOUT};
 use crate::{
-    client::OperationError,
+    admin::AdminError,
     consensus::{NodeId, StorageError},
     env,
     error::ServerError,
-    group::{GroupId, METADATA_NAME},
+    group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
-    protocol::Reason,
     replica::{GroupConfig, Replica, ReplicaSlot},
-    runtime::{NodeStatus, StopReason},
-    typed::State,
+    runtime::StopReason,
+    typed::{CallError, State},
 };
 
 /// The maximum length of a group's name in bytes.
@@ -39,7 +38,7 @@ impl Cluster {
         names.iter().try_for_each(|name| check_name(name))?;
         let name = names.first().map_or("", String::as_str);
         self.create_missing(names, on, state_type, limit).map_err(|error| match (error, self.stop_reason()) {
-            (OperationError::Refused(reason), _) => {
+            (AdminError::Refused(reason), _) => {
                 ServerError::Refused(format!("the group {name} cannot be created: {reason}"))
             }
             (_, Some(reason)) => ServerError::Stopped(reason),
@@ -57,12 +56,15 @@ impl Cluster {
         on: &[String],
         state_type: &str,
         limit: Duration,
-    ) -> Result<(), OperationError> {
+    ) -> Result<(), AdminError> {
         // An outdated table may contain groups whose removal another server has already reported as done.
         self.refresh_within(limit)?;
         let missing: Vec<_> = names.iter().filter(|name| self.group_named(name).is_none()).collect();
         for names in missing.chunks(CREATE_MAX) {
-            let servers = on.iter().map(|server| self.server_named(server)).collect::<Result<Vec<_>, _>>()?;
+            let servers = on
+                .iter()
+                .map(|server| self.server_named(server).map(|id| id.0))
+                .collect::<Result<Vec<_>, _>>()?;
             let create = |name: &&String| {
                 let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());
                 MetadataCommand::Groups(GroupChange::Create {
@@ -82,12 +84,12 @@ impl Cluster {
     }
 
     /// Turns a refusal of the placement table into an error for an operator.
-    pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), OperationError> {
+    pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
         let name = |server| {
             let address = self.context.metadata.address_of(NodeId(server));
             format!("n{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
         };
-        Err(OperationError::Refused(match reply {
+        Err(AdminError::Refused(match reply {
             GroupReply::Done | GroupReply::Is(_) => return Ok(()),
             GroupReply::Full => "the cluster has used all ids for groups: create another cluster".to_owned(),
             GroupReply::NoGroup => "the group was removed".to_owned(),
@@ -160,12 +162,6 @@ impl Cluster {
         self.slots.read().values().filter_map(|slot| slot.replica()).collect()
     }
 
-    /// Returns the status of each replica of a named group on this server.
-    pub(super) fn named_statuses(&self) -> Vec<(GroupId, NodeStatus)> {
-        let named = self.replicas().into_iter().filter(|replica| replica.group > GroupId::MAIN);
-        named.map(|replica| (replica.group, replica.node.status())).collect()
-    }
-
     /// Starts the replica that the metadata list on this server, and stops any other replica of the group.
     pub(super) fn reconcile_replica(&self, group: GroupId) -> Result<(), ServerError> {
         let Some(slot) = self.slot(group) else { return Ok(()) };
@@ -173,7 +169,7 @@ impl Cluster {
             return slot.reconcile(&self.context);
         }
         // It no longer matters whether the replica had stopped by itself.
-        let _reason = slot.end(Reason::GroupRemoved, &self.context, true);
+        let _reason = slot.end(CallError::GroupRemoved, &self.context, true);
         self.slots.write().remove(&group);
         Ok(())
     }
@@ -229,8 +225,10 @@ impl Cluster {
 
 fn check_name(name: &str) -> Result<(), ServerError> {
     Err(ServerError::Config(match name.len() {
-        _ if name.is_empty() || name == METADATA_NAME => {
-            "a group needs a name of its own: pass the same name to `Server::group` on all servers".to_owned()
+        _ if ["", MAIN_NAME, METADATA_NAME].contains(&name) => {
+            format!(
+                "a group cannot have the name {name:?}: pass another one to `Server::group`, the same on all servers"
+            )
         }
         length if length > NAME_MAX => {
             format!(

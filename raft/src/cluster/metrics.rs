@@ -6,6 +6,7 @@ use std::sync::Weak;
 use super::Cluster;
 use crate::{
     consensus::StateRole,
+    group::GroupId,
     metrics::{MetricSource, Page},
 };
 
@@ -15,10 +16,11 @@ pub(super) struct ClusterMetrics(pub(super) Weak<Cluster>);
 impl MetricSource for ClusterMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let Some(cluster) = self.0.upgrade() else { return };
-        cluster.status().describe(page);
+        cluster.main_status().describe(page);
         cluster.metadata_replica.node.describe_host(page);
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
-        for (_, status) in cluster.named_statuses() {
+        for replica in cluster.replicas().iter().filter(|replica| replica.group > GroupId::MAIN) {
+            let status = replica.node.status();
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,
@@ -38,16 +40,18 @@ impl MetricSource for ClusterMetrics {
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         page.gauge("quorate_groups_unsettled", help, unsettled as u64);
         cluster.describe_comparisons(page);
-        let disk = cluster.disk.lock().report;
+        let disk = cluster.disk.lock().room;
         let help = "Free space on the disk with the server's data, updated every few seconds";
         disk.free_bytes.iter().for_each(|free| page.gauge("quorate_disk_free_bytes", help, *free));
         let help = "The size of the log's files, with its snapshots";
         page.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
-        let tolerance = cluster.health().fault_tolerance;
-        let help = "1 if every group has a majority of healthy voters, by the reports that this server gets";
+        // Zero would raise a false alarm before the first status.
+        let Some(tolerance) = cluster.observed().map(|(_, status)| status.health.fault_tolerance) else {
+            return;
+        };
+        let help = "1 if every group has a majority of healthy voters, by the statuses that this server has last got";
         page.gauge("quorate_available", help, u64::from(tolerance.is_some()));
-        let help =
-            "How many more servers may fail, for the worst group, by the reports that this server gets";
+        let help = "How many more servers may fail, for the worst group, by the statuses that this server has last got";
         page.gauge("quorate_fault_tolerance", help, tolerance.unwrap_or(0) as u64);
     }
 }

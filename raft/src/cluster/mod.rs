@@ -11,7 +11,8 @@
 //! | [`verification`] | compares the states of replicas |
 //! | [`repair`] | replaces damaged entries and snapshots, and finds them in time |
 //! | [`watchdog`] | notices what has stopped making progress |
-//! | [`backup`], [`report`], [`health`], [`metrics`], [`event_log`] | what operators can read |
+//! | [`requests`] | serves operators and other servers, and asks those |
+//! | [`backup`], [`status`], [`metrics`], [`event_log`] | what operators can read |
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -19,21 +20,22 @@ mod admin;
 mod backup;
 mod event_log;
 mod groups;
-mod health;
+
 mod metrics;
 mod reconciler;
 mod registration;
 mod repair;
-mod report;
+mod requests;
 pub(crate) mod startup;
 mod state_copy;
+mod status;
 mod upgrade;
 mod verification;
 mod watchdog;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -45,7 +47,8 @@ pub(crate) use self::{
     watchdog::WatchdogThreads,
 };
 use crate::{
-    client::{Connection, ConnectionPool, OperationError},
+    admin::{AdminError, ClusterStatus},
+    client::{Connection, ConnectionPool},
     consensus::{NodeId, StateRole},
     env::{
         Instant,
@@ -55,11 +58,12 @@ use crate::{
     group::{GroupId, server_of},
     metadata::{MetadataCommand, MetadataReply},
     metrics::Metrics,
-    protocol::{GroupRequest, Reason, Reply, Request, Response, Routing},
+    protocol::{GroupRequest, Reply, Response, Routing},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
     runtime::{NodeStatus, Outcome, Outcomes, Refusal, StopReason},
     sessions::SessionResponse,
     task::{block_on, join_all, timeout},
+    typed::CallError,
     util::{backoff::Backoff, codec},
 };
 
@@ -74,6 +78,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 
 /// The cluster, as one of its running servers sees it.
 pub(crate) struct Cluster {
+    this: Weak<Self>,
     pub(crate) context: Arc<ServerContext>,
     /// The replica of the metadata. It is never restarted, and the server stops with it.
     pub(crate) metadata_replica: Arc<Replica>,
@@ -89,6 +94,10 @@ pub(crate) struct Cluster {
     disk: Mutex<watchdog::DiskStatus>,
     watchdog: Mutex<watchdog::Watchdog>,
     findings: Mutex<verification::Findings>,
+    operations: Mutex<admin::Operations>,
+    /// Whether the metrics or the dashboard show the status of the cluster, and the last one with its time.
+    is_observed: AtomicBool,
+    observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
 }
 
 impl Cluster {
@@ -122,6 +131,10 @@ impl Cluster {
             started,
             disk: Mutex::default(),
             findings: Mutex::default(),
+            operations: Mutex::default(),
+            is_observed: AtomicBool::new(false),
+            observed: Mutex::default(),
+            this: cluster.clone(),
         })
     }
 
@@ -131,8 +144,8 @@ impl Cluster {
         self.main.latest().unwrap_or_else(|| Arc::clone(&self.metadata_replica))
     }
 
-    /// Returns the status of the server, which is that of its replica of the main group.
-    pub(crate) fn status(&self) -> NodeStatus {
+    /// Returns the status of the replica of the main group. It has stopped only if the server has, and not while it is restarted.
+    pub(crate) fn main_status(&self) -> NodeStatus {
         let mut status = self.main_replica().node.status();
         let is_paused = status.stopped.is_some();
         status.stopped = self.stop_reason();
@@ -170,7 +183,7 @@ impl Cluster {
     }
 
     /// Like [`refresh`](Self::refresh), but blocks, and repeats it until it succeeds or `limit` is over.
-    fn refresh_within(&self, limit: Duration) -> Result<(), OperationError> {
+    fn refresh_within(&self, limit: Duration) -> Result<(), AdminError> {
         self.retry(limit, |rest| block_on(timeout(rest, self.refresh()))?.then_some(Ok(())))
     }
 
@@ -193,7 +206,7 @@ impl Cluster {
         &self,
         commands: &[MetadataCommand],
         limit: Duration,
-    ) -> Result<Vec<MetadataReply>, OperationError> {
+    ) -> Result<Vec<MetadataReply>, AdminError> {
         self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })
@@ -203,23 +216,18 @@ impl Cluster {
     fn retry<T>(
         &self,
         limit: Duration,
-        mut attempt: impl FnMut(Duration) -> Option<Result<T, OperationError>>,
-    ) -> Result<T, OperationError> {
+        mut attempt: impl FnMut(Duration) -> Option<Result<T, AdminError>>,
+    ) -> Result<T, AdminError> {
         let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, self.context.seed));
         loop {
             if let Some(end) = attempt(limit.saturating_sub(begin.elapsed())) {
                 return end;
             }
             if begin.elapsed() >= limit || self.stop_reason().is_some() {
-                return Err(OperationError::Aborted);
+                return Err(AdminError::Aborted);
             }
             thread::sleep(pauses.next());
         }
-    }
-
-    /// Sends a request to the server on which `node` runs. Returns `None` if there is no response within `limit`.
-    async fn call(&self, node: NodeId, request: &Request, limit: Duration) -> Option<Response> {
-        self.connection_to(node).call(request, limit).await.ok()
     }
 
     /// Returns the connection to the server on which `node` runs. It fails if no address is known.
@@ -229,10 +237,7 @@ impl Cluster {
 
     /// Returns whether the server of `node` responds, and runs a replica of the group.
     async fn is_running(&self, group: GroupId, node: NodeId) -> bool {
-        if server_of(node) == self.context.server {
-            return self.running_replica(group).is_some();
-        }
-        let response = self.call(node, &GroupRequest::Routing.to(group), PROBE_TIMEOUT).await;
+        let response = self.call(node, GroupRequest::Routing.to(group), PROBE_TIMEOUT).await;
         matches!(response, Some(Response::Routing(routing)) if routing.has_replica)
     }
 
@@ -247,7 +252,7 @@ impl Cluster {
     pub(crate) fn routing(&self, group: GroupId) -> Routing {
         let metadata = &self.context.metadata;
         let (is_current, addresses) = (metadata.is_current(), metadata.latest_addresses());
-        let address = |node: NodeId| addresses.get(&server_of(node).0).cloned();
+        let address = |node: NodeId| addresses.get(&server_of(node)).cloned();
         let members: Vec<_> = addresses.values().cloned().collect();
         let replicas = match metadata.read().groups.group(group) {
             Some(placement) => placement.replicas().filter_map(address).collect(),
@@ -269,7 +274,7 @@ impl Cluster {
     /// Returns the response to a request for a group that has no replica on this server.
     pub(crate) fn no_replica(&self, group: GroupId) -> Response {
         let was_removed = self.context.metadata.read().groups.was_removed(group);
-        Response::refused(if was_removed { Reason::GroupRemoved } else { Reason::NoReplica })
+        if was_removed { Response::GroupRemoved } else { Response::NoReplica }
     }
 
     /// Converts an outcome into a response.
@@ -282,7 +287,7 @@ impl Cluster {
             Outcome::Applied(result) => respond(result),
             Outcome::NotAccepted(Refusal { reason, leader }) => {
                 let redirect = leader.and_then(|leader| self.context.metadata.address_of(leader));
-                Response::Refused { reason: reason.into(), redirect }
+                Response::Refused { reason, redirect }
             }
             Outcome::Unknown(_) => Response::Unknown,
         }
@@ -294,13 +299,15 @@ impl Cluster {
     /// [`StopReason`] if the server had already stopped by itself, or if any group hangs.
     pub(crate) fn stop_replicas(&self) -> Result<(), StopReason> {
         // Do this first, so that no replica is started meanwhile.
-        *self.context.resources.write() = None;
+        let resources = self.context.resources.write().take();
+        // This may close the log, which must not hold the lock.
+        drop(resources);
         let slots: Vec<_> = self.slots.read().values().cloned().collect();
         slots.iter().for_each(|slot| slot.begin_stop());
         let (mut failed, mut hung) = (Ok(()), Ok(()));
         // When one group has used up the time for its end, all others have had as much.
         for slot in slots.iter().rev() {
-            match slot.end(Reason::Stopped, &self.context, hung.is_ok()) {
+            match slot.end(CallError::STOPPED, &self.context, hung.is_ok()) {
                 end @ Err(StopReason::Hung(_)) => hung = end,
                 end if slot.group <= GroupId::MAIN => failed = failed.and(end),
                 _ => {}

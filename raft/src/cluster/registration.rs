@@ -5,18 +5,19 @@ use crate::{
     consensus::NodeId,
     group::GroupId,
     metadata::{Admission, MemberChange, MemberReply, MetadataCommand, MetadataReply, NewMember},
-    protocol::{Reason, Response},
+    protocol::Response,
     replica::ServerContext,
+    runtime::RefusalReason,
 };
 
 /// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
 /// so it learns that here.
-pub(crate) fn serve_locate(context: &ServerContext, server: u64, address: &str) -> Response {
-    if context.metadata.read().members.was_removed(NodeId(server)) {
+pub(crate) fn serve_locate(context: &ServerContext, server: NodeId, address: &str) -> Response {
+    if context.metadata.read().members.was_removed(server) {
         return Response::Removed;
     }
-    context.metadata.locate(NodeId(server), address);
-    Response::Located { server: context.server.0, addresses: context.metadata.latest_addresses() }
+    context.metadata.locate(server, address);
+    Response::of(&(context.server, context.metadata.latest_addresses()))
 }
 
 impl Cluster {
@@ -33,14 +34,14 @@ impl Cluster {
     /// Adds a server to the table of members, or updates its address. Returns the information with which it can start.
     pub(super) async fn register(&self, new_member: NewMember) -> Response {
         if !self.refresh().await {
-            return Response::refused(Reason::NoLeader);
+            return Response::refused(RefusalReason::NoLeader);
         }
         if let Some(objection) = self.objection_to(&new_member).await {
             return objection;
         }
         let outcome = self.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
         self.response_of(outcome, |replies| match replies[..] {
-            [MetadataReply::Members(MemberReply::Registered { node })] => Response::Admitted(self.admission(node)),
+            [MetadataReply::Members(MemberReply::Registered { node })] => Response::of(&self.admission(node)),
             [MetadataReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
                 "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
                 `take_over`; if it is another server, use another address for this one"
@@ -67,7 +68,7 @@ impl Cluster {
         }
         // The other server has moved, and will register its new address in a moment. Until then, the table would take
         // a new server at the old address for its successor.
-        known.is_none().then(|| Response::refused(Reason::NoLeader))
+        known.is_none().then(|| Response::refused(RefusalReason::NoLeader))
     }
 
     /// Returns the information with which the server that was registered as `node` starts.

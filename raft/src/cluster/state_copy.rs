@@ -7,14 +7,8 @@ use std::io::{self, Read as _, Write};
 use bytes::Bytes;
 
 use crate::{
-    client::Connection,
-    consensus::EntryId,
-    env::sync::Mutex,
-    group::GroupId,
-    protocol::{RepairRequest, Request},
-    runtime::Export,
-    util::codec,
-    wire,
+    client::Connection, consensus::EntryId, env::sync::Mutex, group::GroupId, protocol::PeerRequest,
+    runtime::Export, util::codec, wire,
 };
 
 /// The term and the index of the last entry in a copy, and the membership as of that entry.
@@ -27,15 +21,14 @@ pub(super) fn write(Export { last, membership, write }: Export, output: &mut dyn
 }
 
 /// Asks another server for a state, and reads the header. The state is read when the returned value writes it. The arguments are
-/// those of [`RepairRequest::State`].
+/// those of [`PeerRequest::State`].
 pub(super) fn fetch(
     connection: &Connection,
     group: GroupId,
     at_least: u64,
     is_chosen: bool,
 ) -> io::Result<Export> {
-    let mut download =
-        connection.download(&Request::Repair(RepairRequest::State { group, at_least, is_chosen }))?;
+    let mut download = connection.download(&PeerRequest::State { group, at_least, is_chosen }.into())?;
     let (mut length, mut header) = ([0; 8], Vec::new());
     download.read_exact(&mut length)?;
     download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;

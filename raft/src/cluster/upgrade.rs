@@ -19,7 +19,7 @@ use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
     metadata::{MemberChange, MetadataCommand},
-    protocol::{Request, Response, VersionSupport},
+    protocol::{PeerRequest, VersionSupport},
     sessions::SystemCommand,
 };
 
@@ -109,12 +109,8 @@ impl Cluster {
 
     /// Returns the versions of each of these groups on a server, or `None` if it does not respond.
     async fn versions_on(&self, server: NodeId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
-        if server == self.context.server {
-            return Some(self.context.versions.support(groups));
-        }
-        match self.call(server, &Request::Versions(groups.to_vec()), PROBE_TIMEOUT).await? {
-            Response::Versions(versions) if versions.len() == groups.len() => Some(versions),
-            _ => None,
-        }
+        let versions: Vec<_> =
+            self.ask(server, PeerRequest::Versions(groups.to_vec()), PROBE_TIMEOUT).await?;
+        (versions.len() == groups.len()).then_some(versions)
     }
 }

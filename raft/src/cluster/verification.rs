@@ -1,20 +1,23 @@
-//! A server's part in the [comparisons](crate::client::Comparer) of replicas, and the differences that they have found.
+//! The regular [comparisons](Comparison) of replicas, and the differences that they have found.
 //!
-//! Every server with a replica remembers the result, in memory. After a restart, its replicas are compared again.
+//! A replica whose state has changed adds a `Digest` entry to the log after a while. Each server that has computed its digest there
+//! fetches those of the others, and remembers the result in memory. After a restart, its replicas are compared again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
-use super::Cluster;
+use super::{Cluster, PROBE_TIMEOUT};
 use crate::{
-    client::{Comparer, Contact},
-    consensus::{NodeId, StateRole},
-    group::{GroupId, server_of},
+    NodeId,
+    admin::Comparison,
+    group::GroupId,
     metrics::Page,
-    protocol::{Comparison, DigestRequest, DigestResponse},
+    protocol::{AdminRequest, Response},
+    replica::Replica,
     sessions::SystemCommand,
+    task::timeout,
 };
 
-/// The maximum number of differences in a report and in the metrics.
+/// The maximum number of differences in a status and in the metrics.
 const DIFFERENCES_MAX: usize = 20;
 
 /// What an operator must do about a difference.
@@ -24,7 +27,7 @@ pub(super) const ADVICE: &str = "correct what is not deterministic in the state 
 #[derive(Default)]
 pub(super) struct Findings {
     /// The last index at which each replica was equal to the others.
-    equal_at: BTreeMap<GroupId, u64>,
+    pub(super) equal_at: BTreeMap<GroupId, u64>,
     /// The comparison that has first shown the current difference in each group.
     differences: BTreeMap<GroupId, Comparison>,
     equal: u64,
@@ -32,16 +35,9 @@ pub(super) struct Findings {
     unchecked: u64,
 }
 
-/// What a comparison has changed.
-#[derive(PartialEq, Eq, Debug)]
-enum Change {
-    Found,
-    Resolved,
-}
-
 impl Findings {
-    /// Records a comparison on the server `own`. Results may arrive in any order.
-    fn record(&mut self, group: GroupId, own: u64, comparison: &Comparison) -> Option<Change> {
+    /// Records a comparison on the server `own`.
+    fn record(&mut self, group: GroupId, own: NodeId, comparison: &Comparison) {
         let is_compared = comparison.states.iter().flatten().any(|server| *server == own);
         *match (is_compared, comparison.differs()) {
             (false, _) => &mut self.unchecked,
@@ -49,117 +45,73 @@ impl Findings {
             (true, true) => &mut self.different,
         } += 1;
         let known = self.differences.get(&group);
-        let latest = known.map(|known| known.index).max(self.equal_at.get(&group).copied());
-        let is_last_replica = comparison.states.is_empty() && comparison.unchecked.len() == 1;
-        if is_last_replica {
-            return self.differences.remove(&group).map(|_| Change::Resolved);
-        }
-        if comparison.states.is_empty() || Some(comparison.index) < latest {
-            return None;
-        }
-        if comparison.differs() {
-            // The first comparison has the narrowest range of entries.
-            if known.is_some_and(|known| known.states == comparison.states) {
-                return None;
-            }
-            self.differences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
-            return Some(Change::Found);
-        }
         // A replica that was left out may be the one that differs.
-        let mut involved = known.iter().flat_map(|known| known.states.iter().flatten());
-        if involved.any(|server| comparison.unchecked.contains_key(server)) {
-            return None;
+        let is_complete = known
+            .iter()
+            .flat_map(|known| known.states.concat())
+            .all(|it| !comparison.unchecked.contains_key(&it));
+        // The first comparison that shows a difference has the narrowest range of entries.
+        if comparison.differs() && known.is_none_or(|known| known.states != comparison.states) {
+            self.differences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
+        } else if comparison.is_alone() || (comparison.states.len() == 1 && is_complete) {
+            self.differences.remove(&group);
+            self.equal_at.extend(is_compared.then_some((group, comparison.index)));
         }
-        if is_compared {
-            self.equal_at.insert(group, comparison.index);
-        }
-        self.differences.remove(&group).map(|_| Change::Resolved)
     }
 }
 
 impl Cluster {
-    /// Serves a step of the comparison `id`, which was sent to `server`.
-    pub(crate) fn serve_digest(
-        &self,
-        group: GroupId,
-        server: u64,
-        id: u64,
-        request: DigestRequest,
-    ) -> DigestResponse {
-        let unavailable = |reason: &str| DigestResponse::Unavailable(reason.to_owned());
-        // Another server may have taken over the address.
-        let Some(replica) = self.running_replica(group).filter(|_| server == self.context.server.0) else {
-            return unavailable("it runs no replica");
+    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later one.
+    pub(super) async fn add_digest_entry(&self, replica: &Replica) -> Response {
+        let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
+        let latest = |_| {
+            self.context
+                .digests
+                .of(replica.group)
+                .last()
+                .map_or(Response::Unknown, |it| Response::of(&it.index))
         };
-        if replica.failed_at().is_some() && !matches!(request, DigestRequest::Record(_)) {
-            return unavailable("its state machine has failed");
-        }
-        let (digests, status) = (&self.context.digests, replica.node.status());
-        let leads = status.core.role == StateRole::Leader;
-        match request {
-            DigestRequest::Expect => {
-                if let Err(reason) = digests.expect(group, id) {
-                    return unavailable(reason);
-                }
-            }
-            DigestRequest::Propose if leads => {
-                drop(replica.submit(SystemCommand::Digest(id).encode_plain()));
-            }
-            // After a crash, a state on disk may contain the time of the next entry, but not yet its command.
-            DigestRequest::ComputeNow if status.core.applied < status.core.last_index => {
-                return unavailable(DigestResponse::OTHER_INDEX);
-            }
-            DigestRequest::ComputeNow => replica.begin_digest(digests, id),
-            DigestRequest::Propose | DigestRequest::Fetch => {}
-            DigestRequest::Record(comparison) => {
-                digests.end(group, id);
-                self.record_comparison(group, &comparison);
-                return unavailable("the comparison has ended");
-            }
-        }
-        let mut response = digests.progress(group, id, leads && !status.is_quiesced);
-        if let DigestResponse::Computed(digest) = &mut response {
-            digest.equal_at = self.findings.lock().equal_at.get(&group).copied().unwrap_or(0);
-        }
-        response
+        outcome.map_or(Response::Unknown, |outcome| self.response_of(outcome, latest))
     }
 
-    fn record_comparison(&self, group: GroupId, comparison: &Comparison) {
-        let own = self.context.server.0;
-        let (change, differs) = {
-            let mut findings = self.findings.lock();
-            (findings.record(group, own, comparison), findings.differences.contains_key(&group))
-        };
-        if change.is_some() {
-            // The watchdog raises and clears the condition.
-            self.check_progress();
+    /// Compares the new digests of this server with those of the others. Then begins the next comparison, if one is due.
+    pub(super) async fn compare_due(&self) {
+        let digests = &self.context.digests;
+        while let Some(group) = digests.take_fresh() {
+            self.compare(group).await;
         }
-        let has_others = !comparison.states.is_empty() || comparison.unchecked.len() > 1;
-        if differs || (has_others && comparison.unchecked.contains_key(&own)) {
+        let due = digests.take_due(|group| self.replica(group).is_some_and(|replica| replica.leads()));
+        let Some(replica) =
+            due.and_then(|group| self.running_replica(group)).filter(|it| it.failed_at().is_none())
+        else {
+            return;
+        };
+        if replica.node.status().core.membership.members().count() == 1 {
+            // This ends a difference with replicas that have left.
+            return self.compare(replica.group).await;
+        }
+        // The digest cancels this, unless the entry is lost.
+        digests.repeat_later(replica.group);
+        self.add_digest_entry(&replica).await;
+    }
+
+    /// Compares the replicas of a group at the latest digest of this server, and records the result.
+    async fn compare(&self, group: GroupId) {
+        let Some(replica) = self.running_replica(group) else { return };
+        let index = self.context.digests.of(group).last().map_or(0, |digest| digest.index);
+        let (admin, addresses) = (self.admin(PROBE_TIMEOUT), self.addresses_of(&replica));
+        let replicas = admin.ask_all(addresses.clone(), &AdminRequest::ReplicaStatus(group)).await;
+        let comparison = admin.compare(group, &self.name_of(group), index, replicas, &addresses).await;
+        let (own, mut findings) = (self.context.server, self.findings.lock());
+        // The replica may have left meanwhile.
+        if self.replica(group).is_some() {
+            findings.record(group, own, &comparison);
+        }
+        if findings.differences.contains_key(&group)
+            || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
+        {
             self.context.digests.repeat_later(group);
         }
-    }
-
-    /// Takes the group that is due for a comparison next, if one is.
-    pub(super) fn take_due_group(&self) -> Option<GroupId> {
-        self.context.digests.take_due(|group| self.replica(group).is_some_and(|replica| replica.leads()))
-    }
-
-    /// Compares the replicas of a group, if one of them runs on this server.
-    pub(super) async fn compare(&self, group: GroupId) {
-        let (Some(slot), Some(replica)) = (self.slot(group), self.running_replica(group)) else { return };
-        let contact = |server: NodeId| {
-            if server == self.context.server {
-                return Contact::Local(Box::new(move |id, request| {
-                    self.serve_digest(group, server.0, id, request)
-                }));
-            }
-            let address = self.context.metadata.address_of(server).filter(|address| !address.is_empty());
-            address.map_or(Contact::Down, Contact::Address)
-        };
-        let members = replica.node.status().core.membership;
-        let servers = members.members().map(server_of).map(|server| (server.0, contact(server))).collect();
-        Comparer { pool: Arc::clone(&self.pool), group, name: slot.name.clone(), servers }.run().await;
     }
 
     /// Forgets the comparisons of a replica that has left this server.
@@ -187,9 +139,7 @@ impl Cluster {
         let help = "Replicas on this server that are never compared, because their states supply no digest";
         page.gauge("quorate_replicas_without_digest", help, self.context.digests.without_digest());
         let labels = |it: Comparison| {
-            let entries = format!("{} to {}", it.first_suspect(), it.index);
-            let group = if it.group.is_empty() { "(main)" } else { &it.group };
-            vec![("group", group.to_owned()), ("servers", it.servers()), ("entries", entries)]
+            vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };
         let help = "1 for each `group` whose replicas differ. Further labels are the `servers` by their states, and the `entries` among which the cause is";
         let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
@@ -202,20 +152,23 @@ mod tests {
     use super::*;
 
     fn at(index: u64, states: &[&[u64]], unchecked: &[u64]) -> Comparison {
-        let states = states.iter().map(|servers| servers.to_vec()).collect();
-        let unchecked = unchecked.iter().map(|server| (*server, String::new())).collect();
+        let states = states.iter().map(|servers| servers.iter().copied().map(NodeId).collect()).collect();
+        let unchecked = unchecked.iter().map(|server| (NodeId(*server), String::new())).collect();
         Comparison { index, states, unchecked, ..Comparison::default() }
     }
 
     #[test]
     fn a_difference_stays_until_all_its_servers_are_equal_or_gone() {
         let mut findings = Findings::default();
-        let mut record = |comparison| findings.record(GroupId::MAIN, 1, &comparison);
-        assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(Change::Found));
-        assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), None, "it is known");
-        assert_eq!(record(at(4, &[&[1, 2, 3]], &[])), None, "this result is older");
-        assert_eq!(record(at(7, &[&[1, 2]], &[3])), None, "n3 is only down");
-        assert_eq!(record(at(8, &[&[1, 2]], &[4])), Some(Change::Resolved), "n3 was removed");
-        assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), None, "this result is older");
+        let mut record = |comparison| {
+            findings.record(GroupId::MAIN, NodeId(1), &comparison);
+            findings.differences.get(&GroupId::MAIN).map(|difference| difference.index)
+        };
+        assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(5));
+        assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "it is known");
+        assert_eq!(record(at(7, &[&[1, 2]], &[3])), Some(5), "n3 is only down");
+        assert_eq!(record(at(8, &[&[1, 2]], &[4])), None, "n3 was removed");
+        assert_eq!(record(at(9, &[&[1], &[2]], &[])), Some(9));
+        assert_eq!(record(at(0, &[], &[1])), None, "n1 is the last replica");
     }
 }

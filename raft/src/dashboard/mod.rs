@@ -4,8 +4,7 @@
 //!
 //! - [`connections`] handles the connections of the browsers, and [`http`] parses their requests.
 //! - [`pages`] selects the page for a request, and checks who may read it.
-//! - [`view`] requests the reports of all servers every few seconds and combines them. [`history`] computes the data of
-//!   the plots.
+//! - [`view`] has the data of the page, from the status that the server has last collected. [`history`] computes the plots.
 
 mod history;
 mod http;

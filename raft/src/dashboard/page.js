@@ -38,17 +38,16 @@ function clock(ms) {
   return day + time.toLocaleTimeString("en", { hour12: false });
 }
 
-const answers = (server) => server.trouble === null;
+
 
 // Shows the health that the server has computed. The page judges nothing itself, so it agrees with `quorate status`.
-function showVerdict({ fault_tolerance, summary, problems, notices }) {
+function showVerdict({ health: { fault_tolerance, problems }, summary }) {
   const grade = fault_tolerance === null ? "bad" : problems.length > 0 ? "fair" : "good";
   const text = `${{ good: "All is well. ", fair: "Something needs attention. ", bad: "" }[grade]}${summary}.`;
   byId("verdict").className = grade;
   // Screen readers repeat the text whenever it is set, so set it only if it has changed.
   if (byId("verdict-text").textContent !== text) byId("verdict-text").textContent = text;
-  const lines = [...problems, ...notices.map((notice) => `Notice: ${notice}`)];
-  byId("problems").replaceChildren(...lines.map((line) => element("li", {}, line)));
+  byId("problems").replaceChildren(...problems.map((line) => element("li", {}, line)));
   document.title = `${{ good: "", fair: "▲ ", bad: "■ " }[grade]}Quorate`;
 }
 
@@ -61,31 +60,27 @@ function table(id, headings, rows) {
 }
 
 function showServers(view) {
-  const members = view.servers.find((server) => server.node === (view.leader ?? view.own))?.report?.members ?? [];
+  const members = view.servers[view.leader]?.main.members ?? [];
   const headings = [["Server"], ["Role"], ["Behind", "number"], ["Committed", "number"], ["Applied", "number"], ["Log", "number"], ["Free disk", "number"], ["Runs for", "number"]];
   const cell = (column, text, note) =>
     element("td", { className: "number", label: headings[column][0] }, text, note ? element("span", { className: "faint" }, note) : null);
-  const rows = view.servers.map((server) => {
-    const { node, address, report, age_ms } = server;
-    const isUp = answers(server);
-    const title = element("th", { scope: "row" }, name(node), element("span", { className: "faint" }, address || "no address"));
-    const member = members.find((other) => other.node === node);
-    const role = isUp ? report.role : "down";
-    const seen = report ? `seen ${duration(age_ms)} ago` : "never seen";
-    const badge = element("span", { className: `badge ${role}` }, isUp ? role : "does not answer");
-    const note = element("span", { className: "faint" }, isUp ? `term ${report.term}` : seen);
+  const rows = Object.entries(view.addresses).map(([id, address]) => {
+    const server = view.servers[id];
+    const title = element("th", { scope: "row" }, name(id), element("span", { className: "faint" }, address || "no address"));
+    const badge = element("span", { className: `badge ${server?.main.role ?? "down"}` }, server?.main.role ?? "does not answer");
+    const note = server ? element("span", { className: "faint" }, `term ${server.main.term}`) : null;
     const state = element("td", { label: "Role" }, badge, note);
-    if (!report) return [title, state];
-    const behind = view.behind[node] ?? null;
-    const progress = ["replicating", "this node", "silent", ""].includes(member?.state ?? "") ? "" : member.state;
+    if (!server) return [title, state];
+    const progress = members.find((member) => member.id === server.id)?.progress;
     return [
-      title, state,
-      cell(2, behind === null ? "unknown" : number.format(behind), progress),
-      cell(3, number.format(report.committed)),
-      cell(4, number.format(report.applied)),
-      cell(5, bytes(report.disk.log_bytes), `in ${bytes(report.disk.allocated_bytes)} of files`),
-      cell(6, report.disk.free_bytes === null ? "unknown" : bytes(report.disk.free_bytes), report.disk.is_full ? "full" : ""),
-      cell(7, isUp ? duration(report.uptime_ms) : "–", `version ${report.library_version}`),
+      title,
+      state,
+      cell(2, number.format(view.health.behind[id]), { probe: "probing", snapshot: "receiving a snapshot" }[progress]),
+      cell(3, number.format(server.main.committed)),
+      cell(4, number.format(server.main.applied)),
+      cell(5, bytes(server.log_bytes), `in ${bytes(server.allocated_bytes)} of files`),
+      cell(6, server.free_bytes === null ? "unknown" : bytes(server.free_bytes)),
+      cell(7, duration(server.uptime_ms), `version ${server.library_version}`),
     ];
   });
   table("servers", headings, rows);
@@ -97,8 +92,8 @@ function showGroups(view) {
   byId("groups-title").textContent = `Groups: ${number.format(view.group_count)}`;
   const rows = view.groups.map((group) => [
     element("th", { scope: "row" }, group.name),
-    element("td", { label: "Leader" }, group.leader ?? (group.applied === null ? "not known here" : "none"), group.is_moving ? element("span", { className: "badge warning" }, "moving") : null),
-    element("td", { label: "Replicas on" }, group.servers.join(", ")),
+    element("td", { label: "Leader" }, group.leader ? name(group.leader) : group.applied === null ? "not known here" : "none", group.is_moving ? element("span", { className: "badge warning" }, "moving") : null),
+    element("td", { label: "Replicas on" }, group.servers.map(name).join(", ")),
     element("td", { label: "Entries applied", className: "number" }, group.applied === null ? "–" : number.format(group.applied)),
   ]);
   if (rest > 0) rows.push([element("td", { colSpan: 4, className: "faint" }, `and ${number.format(rest)} more, which are less busy`)]);
@@ -115,7 +110,7 @@ const FILTERS = {
 let eventsMax = 20;
 
 function showEvents(view) {
-  const events = view.events.filter(FILTERS[document.querySelector("#filter input:checked").value]).reverse();
+  const events = view.events.map(([event, servers]) => ({ ...event, servers })).filter(FILTERS[document.querySelector("#filter input:checked").value]).reverse();
   const items = events.slice(0, eventsMax).map((event) =>
     element("li", {},
       element("time", { dateTime: new Date(event.clock_ms).toISOString() }, clock(event.clock_ms)),
@@ -132,8 +127,8 @@ let view = null;
 let heard = Date.now();
 
 function show() {
-  const own = view.servers.find((server) => server.node === view.own);
-  byId("cluster").textContent = `cluster ${own?.report.cluster ?? ""}, state version ${own?.report.state_version ?? "unknown"}, seen by ${name(view.own)}`;
+  const own = view.servers[view.own];
+  byId("cluster").textContent = `cluster ${own?.cluster ?? ""}, state version ${own?.main.state_version ?? "unknown"}, seen by ${name(view.own)}`;
   showVerdict(view);
   showServers(view);
   showPlots(view);

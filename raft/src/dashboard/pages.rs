@@ -5,12 +5,13 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use super::{
+    history::History,
     http::{Request, Response},
-    view::View,
+    view::{self, View},
 };
 use crate::{
     cluster::Cluster,
-    env::{Instant, random_u64},
+    env::{Instant, random_u64, unix_millis},
     health::Condition,
     metrics,
 };
@@ -25,32 +26,29 @@ const SCRIPT: &str = concat!(include_str!("plots.js"), include_str!("page.js"));
 /// How long the contents of the page are reused. So they are not computed more often if several browsers show the page.
 const FRESH: Duration = Duration::from_millis(900);
 
-/// An open page requests new data every three seconds. If there was no request for this time, no page is open.
-const WATCHED: Duration = Duration::from_secs(7);
-
 /// Serves all pages.
 pub(super) struct Pages {
     cluster: Arc<Cluster>,
-    view: View,
+    history: History,
     /// The last contents of the page, and when they were computed.
     shown: Option<(Instant, Bytes)>,
 }
 
 impl Pages {
     pub(super) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { view: View::new(Arc::clone(&cluster)), cluster, shown: None }
+        cluster.observe();
+        Self { cluster, history: History::default(), shown: None }
     }
 
     pub(super) fn round(&mut self) {
-        let is_watched = self.shown.as_ref().is_some_and(|(since, _)| since.elapsed() < WATCHED);
-        self.view.round(is_watched);
+        self.cluster.observed().into_iter().for_each(|observed| self.history.note(unix_millis(), observed));
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
         // Load balancers use any host name, and the names of conditions give nothing away.
         match request.path.as_str() {
-            "/livez" => return probe(self.cluster.report().liveness_failures()),
-            "/readyz" => return probe(self.cluster.report().readiness_failures()),
+            "/livez" => return probe(self.cluster.server_status().liveness_failures()),
+            "/readyz" => return probe(self.cluster.server_status().readiness_failures()),
             _ => {}
         }
         if !self.is_own_name(&request.host) {
@@ -63,7 +61,9 @@ impl Pages {
         match request.path.as_str() {
             "/" => page(),
             "/view.json" => json(self.shown()),
-            "/status.json" => json(serde_json::to_vec(&self.view.status()).unwrap_or_default().into()),
+            "/status.json" => {
+                json(serde_json::to_vec(&view::status(&self.cluster)).unwrap_or_default().into())
+            }
             "/metrics" => Response {
                 content_type: metrics::CONTENT_TYPE,
                 ..Response::text("200 OK", self.cluster.metrics.render())
@@ -79,7 +79,9 @@ impl Pages {
         match &self.shown {
             Some((since, shown)) if since.elapsed() < FRESH => shown.clone(),
             _ => {
-                let shown = Bytes::from(serde_json::to_vec(&self.view.shown()).unwrap_or_default());
+                let shown = Bytes::from(
+                    serde_json::to_vec(&View::of(&self.cluster, &self.history)).unwrap_or_default(),
+                );
                 self.shown = Some((Instant::now(), shown.clone()));
                 shown
             }
@@ -111,7 +113,7 @@ fn name_of(host: &str) -> &str {
 
 /// Answers a probe with `ok`, or with the names of the conditions because of which it fails.
 fn probe<'a>(failures: impl Iterator<Item = &'a Condition>) -> Response {
-    let names: Vec<_> = failures.map(|condition| condition.name.as_str()).collect();
+    let names: Vec<_> = failures.map(|condition| condition.kind.to_string()).collect();
     if names.is_empty() {
         Response::text("200 OK", "ok\n")
     } else {

@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     env::sync::Mutex,
     group::GroupId,
+    runtime::Method,
     storage::{FileSystem, OpenMode},
     util::{atomic_file, codec, resource_errors::is_damage},
 };
@@ -35,31 +36,11 @@ use crate::{
 /// The size of a record: a checksum, the length of the value, and the encoded group, index and mark, followed by zeros.
 const RECORD_BYTES: usize = 64;
 
-/// A method that changes the user's state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Method {
-    BeginEpoch,
-    AdvanceTime,
-    BeginVersion,
-    Apply,
-}
-
 /// The call of a method for the entry at `index` of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) index: u64,
     pub(crate) method: Method,
-}
-
-impl Method {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::BeginEpoch => "begin_epoch",
-            Self::AdvanceTime => "advance_time",
-            Self::BeginVersion => "begin_version",
-            Self::Apply => "apply",
-        }
-    }
 }
 
 /// What a replica is doing. If a start finds a mark, the process has ended during that.

@@ -29,9 +29,9 @@ use slog::{Logger, warn};
 
 #[cfg(test)]
 pub(crate) use self::predecessor::example;
-pub use self::restored::RestoredClusterError;
+pub use self::restored::RecoveryError;
 pub(crate) use self::{
-    applying::{AbortTracker, Applying, Call, Method},
+    applying::{AbortTracker, Applying, Call},
     identity::{IdentityFile, Stage},
     predecessor::{Predecessor, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,

@@ -16,61 +16,37 @@
 //! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
 //! `identity`, and that file is written last. The file `restoring` marks such a directory, so that the next attempt may clear it.
 
+mod error;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    io::{self, BufReader, Write},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use bytes::Bytes;
 
+pub use self::error::RecoveryError;
 use super::{IdentityFile, Predecessor, Stage, initial_snapshot};
 use crate::{
     consensus::{
-        Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, SnapshotWriter,
-        StorageError, StorageWriter as _,
+        Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, StorageError,
+        StorageWriter as _,
     },
+    env::{file_system, fs::File},
     group::GroupId,
     logging,
     metadata::{Admission, InitialMember, InitialMembers, MetadataCommand, Supersede},
     sessions::{SessionCommand, SystemCommand, SystemState},
-    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenError, OpenMode, sync_directories_above},
+    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode, sync_directories_above},
 };
 
 /// The empty file that marks a directory as incomplete.
 pub(super) const MARKER: &str = "restoring";
 
-/// The reasons why a restored cluster cannot be created.
-#[derive(thiserror::Error)]
-#[non_exhaustive]
-pub enum RestoredClusterError {
-    /// The directory is not empty.
-    #[error("{} is not empty: name a directory that is, or that does not exist yet", .0.display())]
-    NotEmpty(PathBuf),
-    /// The directory cannot be written to.
-    #[error("cannot write to {}: {source}", path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// The error of the operating system.
-        source: io::Error,
-    },
-    /// The new log cannot be created.
-    #[error(transparent)]
-    Log(#[from] OpenError),
-    /// The new log cannot be written.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-quorate_consensus::debug_as_display!(RestoredClusterError);
-
 /// The directory of a restored cluster's first server, while it is being created.
 pub(crate) struct RestoredCluster {
-    files: Arc<dyn FileSystem>,
     path: PathBuf,
-    identity: IdentityFile,
     predecessor: Predecessor,
     log: DiskLog,
     groups: BTreeMap<GroupId, NewReplica>,
@@ -86,23 +62,14 @@ struct NewReplica {
 impl RestoredCluster {
     /// Begins to create a restored cluster in the directory `path`, which must not exist, be empty, or be left from an
     /// attempt that has not finished.
-    pub(crate) fn begin(
-        files: Arc<dyn FileSystem>,
-        path: &Path,
-        predecessor: Predecessor,
-    ) -> Result<Self, RestoredClusterError> {
+    pub(crate) fn begin(path: &Path, predecessor: Predecessor) -> Result<Self, RecoveryError> {
         // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
         // files with the configured size.
-        let options = DiskOptions {
-            segment_bytes: 16 << 20,
-            file_system: Arc::clone(&files),
-            ..DiskOptions::default()
-        };
-        let lock = claim(&*files, path).map_err(|source| failed(path, source))?;
-        let lock = lock.ok_or_else(|| RestoredClusterError::NotEmpty(path.to_owned()))?;
+        let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
+        let lock = claim(&*file_system(), path).map_err(RecoveryError::io("write to", path))?;
+        let lock = lock.ok_or_else(|| RecoveryError::NotEmpty(path.to_owned()))?;
         let log = DiskLog::open(path.join("log"), options, logging::discard())?;
-        let (path, groups) = (path.to_owned(), BTreeMap::new());
-        Ok(Self { files, path, identity: IdentityFile::new(), predecessor, log, groups, _lock: lock })
+        Ok(Self { path: path.to_owned(), predecessor, log, groups: BTreeMap::new(), _lock: lock })
     }
 
     /// Adds the only replica of a group, which begins with a snapshot. `write` writes the content of the snapshot.
@@ -110,13 +77,13 @@ impl RestoredCluster {
         &mut self,
         group: GroupId,
         last: EntryId,
-        write: SnapshotWriter,
-    ) -> Result<(), RestoredClusterError> {
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), RecoveryError> {
         // The first replica of a group on a server has the id of the server.
         let replica = NodeId(self.predecessor.free_node);
         let membership = Membership::of_voters([replica]);
         let mut storage = self.log.group(group, replica, membership.clone())?;
-        let snapshot = storage.snapshot_saver().save(last, membership, write)?;
+        let snapshot = storage.save_snapshot(last, &membership, write)?;
         storage.write(&Ready { snapshot: Some(Box::new(snapshot)), ..ready_at(last) })?;
         self.groups.insert(group, NewReplica { storage, last });
         Ok(())
@@ -129,7 +96,7 @@ impl RestoredCluster {
         group: GroupId,
         entries: impl IntoIterator<Item = &'a Entry>,
         skipped: &BTreeSet<u64>,
-    ) -> Result<(), RestoredClusterError> {
+    ) -> Result<(), RecoveryError> {
         let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
         let keep = |entry: &Entry| match entry.kind() {
             EntryKind::Normal if skipped.contains(&entry.id.index.0) => {
@@ -146,57 +113,49 @@ impl RestoredCluster {
     }
 
     /// Copies the state of a replica that stores it outside the log. `from` is its directory.
-    pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RestoredClusterError> {
+    pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RecoveryError> {
         let to = self.path.join("states").join(format!("{}-{}", group.0, self.predecessor.free_node));
-        copy(&*self.files, from, &to).map_err(|source| failed(&to, source))
+        copy(&*file_system(), from, &to).map_err(RecoveryError::io("write to", &to))
     }
 
     /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
     /// `identity`. Groups that were not added are removed, except that the main group begins again.
-    pub(crate) fn finish(mut self) -> Result<Admission, RestoredClusterError> {
-        let IdentityFile { store, created_ms: clock_ms, .. } = self.identity;
+    pub(crate) fn finish(mut self) -> Result<Admission, RecoveryError> {
+        let IdentityFile { store, created_ms: clock_ms, .. } = IdentityFile::new();
         let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
         if !self.groups.contains_key(&GroupId::MAIN) {
-            self.add_group(
-                GroupId::MAIN,
-                EntryId::new(1, 1),
-                initial_snapshot(SystemState::new(0, 1), None),
-            )?;
+            let empty = initial_snapshot(SystemState::new(0, 1), None);
+            self.add_group(GroupId::MAIN, EntryId::new(1, 1), empty)?;
         }
-        let groups = runs(self.groups.keys().copied().filter(|group| *group > GroupId::MAIN));
+        let named: Vec<_> = self.groups.keys().copied().filter(|group| *group > GroupId::MAIN).collect();
+        let runs = named.chunk_by(|group, next| group.0 + 1 == next.0);
+        let groups = runs.map(|run| (run[0], run[run.len() - 1])).collect();
         let supersede = MetadataCommand::Supersede(Supersede { predecessor, node, store, clock_ms, groups });
-        for (group, replica) in &mut self.groups {
-            let begin_epoch = || SystemCommand::BeginEpoch(clock_ms).encode_plain();
-            replica.append_command(if *group == GroupId::METADATA {
-                supersede.encode()
-            } else {
-                begin_epoch()
-            })?;
+        let begin_epoch = SystemCommand::BeginEpoch(clock_ms).encode_plain();
+        for (group, mut replica) in self.groups {
+            let command = if group == GroupId::METADATA { supersede.encode() } else { begin_epoch.clone() };
+            let id = EntryId { index: replica.last.index.next(), ..replica.last };
+            replica.append(vec![Entry::command(id, command)])?;
         }
-        self.groups.clear();
         let member = InitialMember { address: String::new(), store, created_ms: clock_ms };
         let admission = Admission::of_initial_member(InitialMembers::single(NodeId(node), member), store);
         let stage = Stage::Member { admission: admission.clone(), log: Some(self.log.incarnation()) };
-        let identity = IdentityFile { stage, ..self.identity };
-        identity.write(&*self.files, &self.path).map_err(|source| failed(&self.path, source))?;
-        self.files.remove(&self.path.join(MARKER)).map_err(|source| failed(&self.path, source))?;
+        let (files, failed) = (&*file_system(), RecoveryError::io("write to", &self.path));
+        IdentityFile { store, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
+        files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         // Also sync the directory of the states outside the log, because no other step has made it durable.
         let states = self.path.join("states");
-        if self.files.list(&states).is_ok() {
-            self.files.sync_directory(&states).map_err(|source| failed(&states, source))?;
+        if files.list(&states).is_ok() {
+            files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
-        sync_directories_above(&*self.files, &self.path).map_err(|(path, source)| failed(&path, source))?;
+        sync_directories_above(files, &self.path)
+            .map_err(|(path, source)| RecoveryError::io("write to", &path)(source))?;
         Ok(admission)
     }
 }
 
 impl NewReplica {
-    fn append_command(&mut self, command: Bytes) -> Result<(), RestoredClusterError> {
-        let id = EntryId { index: self.last.index.next(), ..self.last };
-        self.append(vec![Entry::command(id, command)])
-    }
-
-    fn append(&mut self, entries: Vec<Entry>) -> Result<(), RestoredClusterError> {
+    fn append(&mut self, entries: Vec<Entry>) -> Result<(), RecoveryError> {
         let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(()) };
         let entries = Entries::try_from(entries).map_err(io::Error::other).map_err(StorageError::Io)?;
         self.storage.write(&Ready { entries: vec![entries], ..ready_at(last) })?;
@@ -240,15 +199,8 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
         names.iter().try_for_each(|name| copy(files, &from.join(name), &to.join(name)))?;
         return files.sync_directory(to);
     }
-    let (source, copy) = (files.open(from, OpenMode::Read)?, files.open(to, OpenMode::CreateNew)?);
-    let (size, mut offset) = (source.size()?, 0);
-    while offset < size {
-        let length = usize::try_from(size - offset).unwrap_or(PIECE_BYTES).min(PIECE_BYTES);
-        let mut piece = vec![0; length];
-        source.read_exact_at(&mut piece, offset)?;
-        copy.write_all_at(&piece, offset)?;
-        offset += length as u64;
-    }
+    let (source, mut copy) = (File::open(from)?, File::create(to)?);
+    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, source), &mut copy)?;
     copy.sync_all()
 }
 
@@ -256,22 +208,6 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
 fn ready_at(last: EntryId) -> Ready {
     let hard_state = HardState { term: last.term, commit: last.index, ..HardState::default() };
     Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() }
-}
-
-/// Converts ascending ids into ranges.
-fn runs(groups: impl Iterator<Item = GroupId>) -> Vec<(GroupId, GroupId)> {
-    let mut runs: Vec<(GroupId, GroupId)> = Vec::new();
-    for group in groups {
-        match runs.last_mut() {
-            Some((_, last)) if last.0 + 1 == group.0 => *last = group,
-            _ => runs.push((group, group)),
-        }
-    }
-    runs
-}
-
-fn failed(path: &Path, source: io::Error) -> RestoredClusterError {
-    RestoredClusterError::Directory { path: path.to_owned(), source }
 }
 
 #[cfg(test)]

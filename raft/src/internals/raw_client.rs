@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     group::GroupId,
-    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Reason, Response},
+    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Response},
     runtime::Consistency,
     sessions::SessionCommand,
     transport::tcp::{
@@ -122,9 +122,7 @@ impl RawClient {
     /// Fails if the connection is broken, or if the response cannot be decoded.
     pub fn receive(&mut self) -> io::Result<(u64, Verdict)> {
         Ok(match self.next_response()? {
-            (id, Response::Refused { reason: Reason::Forbidden { needs }, .. }) => {
-                (id, Verdict::Forbidden(needs))
-            }
+            (id, Response::Forbidden(needs)) => (id, Verdict::Forbidden(needs)),
             (id, Response::NotUnderstood) => (id, Verdict::NotUnderstood),
             (id, response) => (id, Verdict::Served(format!("{response:?}"))),
         })

@@ -90,7 +90,7 @@ pub(crate) struct Admission {
     pub(crate) node: u64,
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
-    pub(crate) addresses: BTreeMap<u64, String>,
+    pub(crate) addresses: BTreeMap<NodeId, String>,
     /// The commands of the main group that were skipped before this server joined. Its replica starts before it has the metadata.
     pub(crate) skipped: BTreeSet<u64>,
 }
@@ -98,7 +98,7 @@ pub(crate) struct Admission {
 impl Admission {
     /// Returns the information for the initial member with this store.
     pub(crate) fn of_initial_member(initial_members: InitialMembers, store: u64) -> Self {
-        let addresses = initial_members.nodes().map(|(node, member)| (node.0, member.address.clone()));
+        let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.clone()));
         let node = initial_members.node_of(store).map_or(0, |node| node.0);
         Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
     }

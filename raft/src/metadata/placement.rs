@@ -155,7 +155,7 @@ impl PlacementTable {
 
     /// Returns the id of the group with this name.
     pub(crate) fn find(&self, name: &str) -> Option<GroupId> {
-        self.names.get(name).copied().filter(|group| *group != GroupId::MAIN)
+        self.names.get(name).copied()
     }
 
     /// Returns whether the group was created and removed again. Returns `false` for a group that this server does not

@@ -1,30 +1,51 @@
-//! The operations that an operator can request.
+//! The requests of operators.
 
 use serde::{Deserialize, Serialize};
 
-use crate::group::GroupId;
+use crate::{NodeId, group::GroupId};
+
+/// A request that needs the role of an admin. Each names the type of the [value](super::Response::Value) that answers it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum AdminRequest {
+    /// Returns the `ServerStatus`.
+    ServerStatus,
+    /// Returns the `ReplicaStatus` of the group's replica on the server.
+    ReplicaStatus(GroupId),
+    /// Returns a `GroupStatus` for each group with a greater id than `after`, at most a thousand.
+    Groups { after: GroupId },
+    /// Returns the `NodeId` of the server with this address or this id, such as `n3`.
+    FindServer(String),
+    /// Has the replica add an entry to the log at which all replicas compute their digests. Returns its index.
+    Digest(GroupId),
+    /// Begins a backup of the whole cluster. Answered by [`Chunk`](super::Response::Chunk)s.
+    Backup,
+    /// Begins an operation, or asks for its progress. Answered by [`Done`](super::Response::Done) or
+    /// [`InProgress`](super::Response::InProgress). The caller chooses a random `id` for each operation, so that the server can
+    /// distinguish it from an earlier one of the same kind.
+    Execute { id: u64, command: AdminCommand },
+}
 
 /// An operation on the cluster. It is safe to repeat each of them.
 ///
-/// Members and groups are given by their ids, because another one could get the same address or name before a repetition.
+/// Servers and groups are given by their ids, because another one could get the same address or name before a repetition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum AdminRequest {
-    RemoveServer(u64),
+pub(crate) enum AdminCommand {
+    RemoveServer(NodeId),
     /// Lets the server `new` take the place of `old`, and removes that one.
     ReplaceServer {
-        old: u64,
-        new: u64,
+        old: NodeId,
+        new: NodeId,
     },
     /// Transfers the leadership of a group to its replica on this server.
     TransferLeader {
         group: GroupId,
-        to: u64,
+        to: NodeId,
     },
     /// Moves a replica of a named group from one server to another.
     MoveReplica {
         group: GroupId,
-        old: u64,
-        new: u64,
+        old: NodeId,
+        new: NodeId,
     },
     /// Removes a named group, and deletes its state.
     RemoveGroup(GroupId),
@@ -33,8 +54,8 @@ pub(crate) enum AdminRequest {
     /// Replaces the state of a group's replica on `server` with that of the replica on the server `from`.
     Rebuild {
         group: GroupId,
-        server: u64,
-        from: u64,
+        server: NodeId,
+        from: NodeId,
     },
     /// Skips the command at which a group's state has failed.
     Skip {
@@ -42,7 +63,7 @@ pub(crate) enum AdminRequest {
         index: u64,
     },
     /// Makes this learner a voter.
-    Promote(u64),
+    Promote(NodeId),
     /// Makes this voter a learner.
-    Demote(u64),
+    Demote(NodeId),
 }

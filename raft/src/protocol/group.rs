@@ -6,13 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Request};
-use crate::{
-    group::GroupId,
-    runtime::{Consistency, RefusalReason},
-    sessions::SessionResponse,
-    transport::tcp::Role,
-    typed::CallError,
-};
+use crate::{group::GroupId, runtime::Consistency, sessions::SessionResponse};
 
 /// A request to a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -25,10 +19,6 @@ pub(crate) enum GroupRequest {
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Every member of the cluster responds at once, with a [`Routing`].
     Routing,
-    /// Transfers the group's leadership to this node. Only the leader can do this.
-    TransferLeader { to: u64 },
-    /// Returns a [`ReplicaReport`](super::ReplicaReport).
-    Report,
     /// Like `Routing`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
     /// election, the client learns the result as soon as there is one.
     AwaitLeader,
@@ -88,36 +78,6 @@ pub(crate) struct Routing {
     pub(crate) leads: bool,
 }
 
-/// Why a server refuses a request: what its node has said about a command or a read, or a reason of its own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Reason {
-    NoLeader,
-    NotLeader,
-    TooLarge {
-        size: u64,
-        max: u64,
-    },
-    UnknownCommand,
-    Busy,
-    StorageFull,
-    TransferringLeadership,
-    Overwritten,
-    RefusedByLeader,
-    ReadTimeout,
-    Stopped,
-    VersionPending,
-    GroupRemoved,
-    /// The server runs no replica of the group, and cannot forward the request to one.
-    NoReplica,
-    StateMachineFailed {
-        index: u64,
-    },
-    /// The caller has a weaker role than the request needs.
-    Forbidden {
-        needs: Role,
-    },
-}
-
 impl GroupRequest {
     /// Returns whether the server may hold the response back until the state changes.
     pub(crate) fn is_watch(&self) -> bool {
@@ -153,56 +113,5 @@ impl ReadResult {
             Self::Failed(reason) => reason.len(),
             Self::Unchanged | Self::NotReadOnly | Self::UnknownCommand => 0,
         }
-    }
-}
-
-impl From<RefusalReason> for Reason {
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other reasons do not occur for commands and queries"
-    )]
-    fn from(reason: RefusalReason) -> Self {
-        match reason {
-            RefusalReason::NoLeader => Self::NoLeader,
-            RefusalReason::NotLeader => Self::NotLeader,
-            RefusalReason::TooLarge { size, max } => Self::TooLarge { size: size as u64, max: max as u64 },
-            RefusalReason::UnknownCommand => Self::UnknownCommand,
-            RefusalReason::Busy => Self::Busy,
-            RefusalReason::StorageFull => Self::StorageFull,
-            RefusalReason::TransferringLeadership => Self::TransferringLeadership,
-            RefusalReason::Overwritten => Self::Overwritten,
-            RefusalReason::ReadTimeout => Self::ReadTimeout,
-            RefusalReason::Stopped => Self::Stopped,
-            RefusalReason::VersionPending => Self::VersionPending,
-
-            RefusalReason::StateMachineFailed { index } => Self::StateMachineFailed { index },
-            _ => Self::RefusedByLeader,
-        }
-    }
-}
-
-impl From<Reason> for CallError {
-    fn from(reason: Reason) -> Self {
-        let number = |number| usize::try_from(number).unwrap_or(usize::MAX);
-        let reason = match reason {
-            Reason::NoLeader | Reason::NoReplica => RefusalReason::NoLeader,
-            Reason::NotLeader => RefusalReason::NotLeader,
-            Reason::TooLarge { size, max } => {
-                RefusalReason::TooLarge { size: number(size), max: number(max) }
-            }
-            Reason::UnknownCommand => RefusalReason::UnknownCommand,
-            Reason::Busy => RefusalReason::Busy,
-            Reason::StorageFull => RefusalReason::StorageFull,
-            Reason::TransferringLeadership => RefusalReason::TransferringLeadership,
-            Reason::Overwritten => RefusalReason::Overwritten,
-            Reason::RefusedByLeader => RefusalReason::RefusedByLeader,
-            Reason::ReadTimeout => RefusalReason::ReadTimeout,
-            Reason::Stopped => RefusalReason::Stopped,
-            Reason::VersionPending => RefusalReason::VersionPending,
-            Reason::GroupRemoved => return Self::GroupRemoved,
-            Reason::StateMachineFailed { index } => RefusalReason::StateMachineFailed { index },
-            Reason::Forbidden { needs } => return Self::Forbidden { needs },
-        };
-        Self::refused(reason)
     }
 }

@@ -1,6 +1,6 @@
 //! Which role may send which request. `raft/src/guide/security.md` has the same table for users.
 //!
-//! No `match` here has a wildcard, so a new request or command does not compile until it has a role.
+//! The kind of a request is the role that it needs. Only a proposal may need more.
 //!
 //! A server checks each request before anything else sees it, and before it forwards it. A proposal is checked down to the
 //! command that the replicas would apply, with the same decoders as theirs. What cannot be decoded is refused, because a
@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::{AdminRequest, DigestRequest, GroupRequest, Reason, Request, Response};
+use super::{GroupRequest, PeerRequest, Request, Response};
 use crate::{
     group::GroupId,
     sessions::{SessionCommand, SystemCommand},
@@ -20,7 +20,7 @@ impl Request {
     pub(crate) fn refusal_for(&self, role: Role) -> Option<Response> {
         match self.required_role() {
             Some(needs) if role >= needs => None,
-            Some(needs) => Some(Response::refused(Reason::Forbidden { needs })),
+            Some(needs) => Some(Response::Forbidden(needs)),
             None => Some(Response::NotUnderstood),
         }
     }
@@ -29,22 +29,12 @@ impl Request {
     fn required_role(&self) -> Option<Role> {
         Some(match self {
             Self::Group { group, request } => of_group_request(*group, request)?,
-            Self::Forwarded { group, request } => of_group_request(*group, request)?.max(Server),
-            Self::Admin { request, .. } => of_operation(request),
-            Self::Digest { request, .. } => of_digest_step(request),
             Self::FindGroup { .. } => Client,
-            Self::FindServer(_) | Self::Report | Self::ListGroups { .. } | Self::LedGroups | Self::Backup => {
-                Admin
+            Self::Admin(_) => Admin,
+            Self::Peer(PeerRequest::Forwarded { group, request }) => {
+                of_group_request(*group, request)?.max(Server)
             }
-            Self::Bootstrap { .. }
-            | Self::Join { .. }
-            | Self::Versions(_)
-            | Self::PromiseSkip { .. }
-            | Self::Locate { .. }
-            | Self::Repair(_)
-            | Self::CanExport(_)
-            | Self::Pause { .. }
-            | Self::Export(_) => Server,
+            Self::Peer(_) => Server,
         })
     }
 }
@@ -63,9 +53,6 @@ fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
             .iter()
             .try_fold(Client, |role, command| Some(role.max(of_session_command(command)?)))?,
         GroupRequest::Read { .. } | GroupRequest::Routing | GroupRequest::AwaitLeader => Client,
-        GroupRequest::Report => Admin,
-        // This is a step of an operation. It leaves out checks that the operation makes.
-        GroupRequest::TransferLeader { .. } => Server,
     })
 }
 
@@ -84,33 +71,7 @@ fn of_payload(command: &[u8]) -> Option<Role> {
         None => Some(Client),
         Some(SystemCommand::BeginEpoch(_)) => Some(Admin),
         // A server proposes these only to its own node, after it has checked that they are safe.
-        Some(SystemCommand::BeginVersion(_) | SystemCommand::Digest(_) | SystemCommand::Skipped) => None,
-    }
-}
-
-const fn of_operation(request: &AdminRequest) -> Role {
-    match request {
-        AdminRequest::Promote(_)
-        | AdminRequest::Demote(_)
-        | AdminRequest::RemoveServer(_)
-        | AdminRequest::ReplaceServer { .. }
-        | AdminRequest::TransferLeader { .. }
-        | AdminRequest::MoveReplica { .. }
-        | AdminRequest::RemoveGroup(_)
-        | AdminRequest::BalanceLeaders
-        | AdminRequest::Rebuild { .. }
-        | AdminRequest::Skip { .. } => Admin,
-    }
-}
-
-/// `Admin::verify` runs the whole comparison in the operator's process.
-const fn of_digest_step(request: &DigestRequest) -> Role {
-    match request {
-        DigestRequest::Expect
-        | DigestRequest::Propose
-        | DigestRequest::ComputeNow
-        | DigestRequest::Fetch
-        | DigestRequest::Record(_) => Admin,
+        Some(SystemCommand::BeginVersion(_) | SystemCommand::Digest | SystemCommand::Skipped) => None,
     }
 }
 

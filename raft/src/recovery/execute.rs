@@ -1,31 +1,32 @@
 //! Creates the first server of a new cluster from the data of the surviving servers.
 
 use std::{
-    collections::BTreeMap,
-    io,
+    collections::{BTreeMap, BTreeSet},
+    io::{
+        self,
+        ErrorKind::{PermissionDenied, ReadOnlyFilesystem, WouldBlock},
+    },
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use super::{
-    error::RecoveryError,
     inspect::{DataDirReport, GroupDataReport, PORTION_BYTES},
-    plan::{Choice, Plan},
+    plan::{GroupPlan, RecoveryPlan},
 };
 use crate::{
     consensus::{Entry, EntryId, LogIndex, SnapshotWriter, Storage as _},
-    data_dir::{Predecessor, RestoredCluster, initial_snapshot},
+    data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
     metadata::ClusterMetadata,
     sessions::SystemState,
-    storage::{DiskReader, FileSystem, OfflineLog},
+    storage::{DiskReader, OfflineLog},
 };
 
 /// The number of no-op entries that are written at once.
 const PORTION_ENTRIES: usize = 10_000;
 
-impl Plan {
+impl RecoveryPlan {
     /// Creates the directory `into` for the first server of a new cluster, which continues with the state of the old
     /// one. The directory must be empty, or not exist. The directories of the surviving servers are not changed.
     ///
@@ -43,21 +44,23 @@ impl Plan {
         mut on_progress: impl FnMut(usize, usize),
     ) -> Result<(), RecoveryError> {
         if self.has_loss() && !self.is_loss_accepted {
-            return Err(RecoveryError::LossNotAccepted(self.losses().join("; ")));
+            let advice =
+                "If no other directory and no backup has more, call `accept_loss` to continue without that";
+            return Err(RecoveryError::LossNotAccepted(format!("{}. {advice}", self.losses().join("; "))));
         }
-        let files = &file_system();
-        let open = |from: usize| Ok((from, Survivor::open(files, &self.reports[from])?));
-        let survivors = self.sources().into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
+        let open = |from: usize| Ok((from, Survivor::open(&self.reports[from])?));
+        let sources: BTreeSet<_> = self.groups.iter().flat_map(GroupPlan::sources).collect();
+        let survivors = sources.into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
         // Each entry of the metadata that is lost may have added a server.
-        let Choice { last, end, .. } = &self.choices[0];
+        let GroupPlan { last, end, .. } = &self.groups[0];
         let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
         let predecessor = Predecessor { cluster: self.server.cluster, free_node };
-        let mut successor = RestoredCluster::begin(Arc::clone(files), into.as_ref(), predecessor)?;
-        for (done, choice) in self.choices.iter().enumerate() {
-            on_progress(done, self.choices.len());
-            self.copy(choice, &survivors, &mut successor)?;
+        let mut successor = RestoredCluster::begin(into.as_ref(), predecessor)?;
+        for (done, plan) in self.groups.iter().enumerate() {
+            on_progress(done, self.groups.len());
+            self.copy(plan, &survivors, &mut successor)?;
         }
-        on_progress(self.choices.len(), self.choices.len());
+        on_progress(self.groups.len(), self.groups.len());
         successor.finish()?;
         Ok(())
     }
@@ -65,11 +68,11 @@ impl Plan {
     /// Copies the snapshot of a group, and the entries after it.
     fn copy(
         &self,
-        choice: &Choice,
+        plan: &GroupPlan,
         survivors: &BTreeMap<usize, Survivor>,
         successor: &mut RestoredCluster,
     ) -> Result<(), RecoveryError> {
-        let Choice { group, log, .. } = choice;
+        let GroupPlan { group, log, .. } = plan;
         let (group, from) = (*group, log.snapshot_from);
         let parts = |from| survivors[&from].parts(group, &self.reports[from]);
         // The state on disk must not have moved on either.
@@ -77,48 +80,40 @@ impl Plan {
         let write: SnapshotWriter = if log.snapshot.is_initial {
             self.initial_snapshot(group)
         } else {
-            let data = survivors[&from].log.snapshot(group, log.snapshot.last())?.data;
+            let data = survivors[&from].log.snapshot(group, log.snapshot.last)?.data;
             Box::new(move |output| io::copy(&mut *data.open()?, output).map(drop))
         };
-        successor.add_group(group, log.snapshot.last(), write)?;
-        if let Some(held) = self.replica_with_state(choice) {
-            successor.copy_state(
-                group,
-                &self.reports[from].directory.join("states").join(held.state_name(group)),
-            )?;
+        successor.add_group(group, log.snapshot.last, write)?;
+        let with_state = self.reports[from].groups.get(&group).filter(|held| held.has_state);
+        if let Some(held) = with_state {
+            let states = self.reports[from].directory.join("states");
+            successor.copy_state(group, &states.join(held.state_name(group)))?;
         }
         for range in &log.entries {
             let (reader, mut next) = (&parts(range.from)?[range.part], LogIndex(range.first));
             while next <= range.last.index {
                 let entries = reader.entries(next, range.last.index, PORTION_BYTES)?;
-                successor.add_entries(group, &entries, &choice.skipped)?;
+                successor.add_entries(group, &entries, &plan.skipped)?;
                 next = entries.last_id().unwrap_or(range.last).index.next();
             }
         }
-        let mut padding = self.padding(choice).map(Entry::noop).peekable();
+        let mut padding = Self::padding(plan, with_state).map(Entry::noop).peekable();
         while padding.peek().is_some() {
-            successor.add_entries(
-                group,
-                &padding.by_ref().take(PORTION_ENTRIES).collect::<Vec<_>>(),
-                &choice.skipped,
-            )?;
+            let entries: Vec<_> = padding.by_ref().take(PORTION_ENTRIES).collect();
+            successor.add_entries(group, &entries, &plan.skipped)?;
         }
         Ok(())
     }
 
-    /// Returns the replica whose state on disk is copied.
-    fn replica_with_state(&self, choice: &Choice) -> Option<&GroupDataReport> {
-        self.reports[choice.log.snapshot_from].groups.get(&choice.group).filter(|held| held.has_state)
-    }
-
-    /// Returns the ids of the no-op entries that take the place of the lost ones.
+    /// Returns the ids of the no-op entries that take the place of the lost ones. `with_state` is the replica whose state
+    /// on disk is copied.
     ///
     /// A state on disk may already contain lost entries. A server does not start with a state that is ahead of its log,
     /// or would pass over the commands that end the old cluster.
-    fn padding(&self, choice: &Choice) -> impl Iterator<Item = EntryId> {
-        let part = self.replica_with_state(choice).and_then(|held| held.parts.last());
-        let EntryId { index, term } = choice.last;
-        part.filter(|_| choice.end > index).into_iter().flat_map(move |part| {
+    fn padding(plan: &GroupPlan, with_state: Option<&GroupDataReport>) -> impl Iterator<Item = EntryId> {
+        let part = with_state.and_then(|held| held.parts.last());
+        let EntryId { index, term } = plan.last;
+        part.filter(|_| plan.end > index).into_iter().flat_map(move |part| {
             (index.0 + 1..=part.last)
                 .map(move |at| EntryId::new(part.term(at).unwrap_or_default().max(term.0), at))
         })
@@ -126,12 +121,10 @@ impl Plan {
 
     /// Returns a snapshot of the group's initial state.
     fn initial_snapshot(&self, group: GroupId) -> SnapshotWriter {
+        let first = || ClusterMetadata::new(&self.server.initial_members);
         match self.metadata.groups.group(group) {
             Some(placement) => initial_snapshot(SystemState::new(placement.epoch, placement.version), None),
-            None => initial_snapshot(
-                SystemState::new(0, 1),
-                Some(&ClusterMetadata::new(&self.server.initial_members)),
-            ),
+            None => initial_snapshot(SystemState::new(0, 1), Some(&first())),
         }
     }
 }
@@ -143,29 +136,20 @@ struct Survivor {
 }
 
 impl Survivor {
-    fn open(files: &Arc<dyn FileSystem>, report: &DataDirReport) -> Result<Self, RecoveryError> {
-        let directory = &report.directory;
-        let names = files.list(directory).map_err(|source| RecoveryError::read(directory, source))?;
+    fn open(report: &DataDirReport) -> Result<Self, RecoveryError> {
+        let (files, directory) = (file_system(), &report.directory);
+        let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
         // Do not create the lock file if it is missing, because these directories must not be changed. A running server
         // has created it.
         let is_there = names.contains(&PathBuf::from("lock"));
         let lock = match is_there.then(|| files.lock(&directory.join("lock"))).transpose() {
             Ok(lock) => lock,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(RecoveryError::InUse(directory.clone()));
-            }
+            Err(error) if error.kind() == WouldBlock => return Err(RecoveryError::InUse(directory.clone())),
             // No server can be running if the directory is not writable.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied
-                ) =>
-            {
-                None
-            }
-            Err(source) => return Err(RecoveryError::read(directory, source)),
+            Err(error) if matches!(error.kind(), ReadOnlyFilesystem | PermissionDenied) => None,
+            Err(error) => return Err(RecoveryError::io("read", directory)(error)),
         };
-        let log = OfflineLog::open(Arc::clone(files), &directory.join("log"), report.log)?;
+        let log = OfflineLog::open(files, &directory.join("log"), report.log)?;
         if Some(log.incarnation()) != report.log {
             return Err(RecoveryError::Changed(directory.clone()));
         }

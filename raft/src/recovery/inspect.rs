@@ -4,36 +4,38 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
-use super::error::RecoveryError;
 use crate::{
     consensus::{
         Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
     },
-    data_dir::{IdentityFile, Skips, Stage, meta_file, metadata_command, read_metadata},
+    data_dir::{IdentityFile, RecoveryError, Skips, Stage, meta_file, metadata_command, read_metadata},
     env::{file_system, fs},
     error::ServerError,
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     runtime::is_checkpoint_marker,
-    storage::{DamagedEntries, DiskReader, LogSummary, OfflineLog, OpenError},
+    storage::{DiskReader, LogSummary, OfflineLog, OpenError},
 };
 
 /// The size of the entries that are read at once, in bytes.
 pub(super) const PORTION_BYTES: usize = 4 << 20;
 
-/// The contents of a server's directory, as [`inspect`] has found them.
-///
-/// The `Display` implementation prints a table.
+/// The damage of a directory whose log has another id than its file `identity` says.
+const OTHER_LOG: &str = "the log is not the one that this server had before";
+
+/// The contents of a server's directory.
 #[derive(Clone, PartialEq, Debug)]
-pub struct DataDirReport {
+pub(super) struct DataDirReport {
     pub(super) directory: PathBuf,
     /// The identity of the server, or `None` if the file `identity` cannot be read.
     pub(super) server: Option<ServerIdentity>,
+    /// The id of the log.
     pub(super) log: Option<u64>,
     pub(super) groups: BTreeMap<GroupId, GroupDataReport>,
+    /// A description of damage that the server cannot repair, and that affects all groups. The server does not start, but
+    /// a recovery still uses everything that can be read.
     pub(super) damage: Option<String>,
 }
 
@@ -48,13 +50,12 @@ pub(super) struct ServerIdentity {
 }
 
 /// The data of one group in a server's directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct GroupDataReport {
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct GroupDataReport {
     /// The id of the group's replica on this server, unless damage hides it.
-    pub replica: Option<NodeId>,
+    pub(super) replica: Option<NodeId>,
     /// A description of damage that the server cannot repair, and that affects only this group.
-    pub damage: Option<String>,
+    pub(super) damage: Option<String>,
     /// The entries, oldest first. There are several parts if the log has gaps of which nothing is known.
     pub(super) parts: Vec<LogSummary>,
     /// Whether the last part has the last entry that the replica has written.
@@ -72,9 +73,8 @@ pub struct GroupDataReport {
 /// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UsableSnapshot {
-    /// The index of its last entry.
-    pub(super) index: u64,
-    pub(super) term: u64,
+    /// Its last entry.
+    pub(super) last: EntryId,
     /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
     /// leader of a group begins with a no-op entry.
     pub(super) is_initial: bool,
@@ -84,62 +84,14 @@ pub(super) struct UsableSnapshot {
     pub(super) metadata: Option<ClusterMetadata>,
 }
 
-/// Examines the directory of a stopped server, without changing it.
+/// Returns why a server would not start with this directory although its log can be opened, for example because its file
+/// `identity` is lost. `incarnation` is the [id of that log](crate::storage::LogReport::incarnation), which this does not read.
 ///
-/// This reads and verifies all entries and snapshots, and continues after any damage.
-///
-/// # Errors
-/// Returns a [`RecoveryError`] if the directory does not belong to a member of a cluster, or if this process may not
-/// read it. Damage is not an error, but part of the report.
-pub fn inspect(directory: impl AsRef<Path>) -> Result<DataDirReport, RecoveryError> {
-    let directory = directory.as_ref();
-    // The path must stay valid if the working directory changes before a plan is executed.
-    let directory = &fs::canonicalize(directory).map_err(|source| RecoveryError::read(directory, source))?;
-    let files = file_system();
-    let found = meta_file::read(&*files, &directory.join("identity"));
-    let names = files.list(directory).map_err(|source| RecoveryError::read(directory, source))?;
-    if !names.contains(&PathBuf::from("log")) {
-        return Err(RecoveryError::NoMember(directory.to_owned()));
-    }
-    let (server, expected, damage) = match found {
-        Ok(Some(IdentityFile { stage: Stage::Member { admission, log }, store, .. })) => {
-            let (cluster, node) = (admission.initial_members.cluster(), admission.node());
-            let initial_members = admission.initial_members;
-            (Some(ServerIdentity { cluster, node, store, initial_members }), log, None)
-        }
-        Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
-        Ok(None) => (None, None, Some(format!("the file `identity` in {} is missing", directory.display()))),
-        Err(ServerError::Damaged(damage)) => (None, None, Some(damage)),
-        Err(error) => return Err(error.into()),
-    };
-    let mut report =
-        DataDirReport { directory: directory.to_owned(), server, log: None, groups: BTreeMap::new(), damage };
-    let states = files.list(&directory.join("states")).unwrap_or_default();
-    let skips = Skips::open(Arc::clone(&files), directory.join("skips"));
-    if skips.is_err() {
-        report.damage.get_or_insert_with(|| "the file `skips` cannot be read".to_owned());
-    }
-    match OfflineLog::open(files, &directory.join("log"), expected) {
-        // It may be from another cluster, whose entries have the same indexes and terms.
-        Ok(log) if expected.is_some_and(|expected| expected != log.incarnation()) => {
-            report.damage = Some("the log is not the one that this server had before".to_owned());
-        }
-        Ok(log) => {
-            let node = report.server.as_ref().map(|server| server.node);
-            for group in log.groups() {
-                let skipped = skips.as_ref().map(|skips| skips.of(group).skipped).unwrap_or_default();
-                report.groups.insert(
-                    group,
-                    GroupDataReport { skipped, ..GroupDataReport::of(&log, group, node, &states)? },
-                );
-            }
-            report.log = Some(log.incarnation());
-            report.damage = report.damage.take().or_else(|| log.damage().map(describe));
-        }
-        Err(error) if error.is_damage() => report.damage = Some(describe(&error)),
-        Err(error) => return Err(error.into()),
-    }
-    Ok(report)
+/// Returns `None` if there is no such damage, or if the directory does not belong to a member of a cluster.
+#[must_use]
+pub fn damage_beside_log(directory: &Path, incarnation: u64) -> Option<String> {
+    let (report, _) = DataDirReport::without_log(directory).ok()?;
+    if report.expects_other_log(incarnation) { Some(OTHER_LOG.to_owned()) } else { report.damage }
 }
 
 /// Describes damage without the advice to empty the directory, because a recovery may need it.
@@ -148,22 +100,63 @@ fn describe(error: &OpenError) -> String {
 }
 
 impl DataDirReport {
-    /// Returns the directory with the data.
-    #[must_use]
-    pub fn directory(&self) -> &Path {
-        &self.directory
+    /// Examines the directory of a stopped server, without changing it.
+    ///
+    /// This reads and verifies all entries and snapshots, and continues after any damage. Damage is not an error, but part
+    /// of the report.
+    pub(super) fn of(directory: &Path) -> Result<Self, RecoveryError> {
+        // The path must stay valid if the working directory changes before a plan is executed.
+        let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
+        let (mut report, skips) = Self::without_log(&directory)?;
+        let states = file_system().list(&directory.join("states")).unwrap_or_default();
+        match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
+            // It may be from another cluster, whose entries have the same indexes and terms.
+            Ok(log) if report.expects_other_log(log.incarnation()) => {
+                report.damage = Some(OTHER_LOG.to_owned());
+            }
+            Ok(log) => {
+                let node = report.server.as_ref().map(|server| server.node);
+                for group in log.groups() {
+                    let mut held = GroupDataReport::of(&log, group, node, &states)?;
+                    held.skipped = skips.as_ref().map(|skips| skips.of(group).skipped).unwrap_or_default();
+                    report.groups.insert(group, held);
+                }
+                report.log = Some(log.incarnation());
+                report.damage = report.damage.take().or_else(|| log.damage().map(describe));
+            }
+            Err(error) if error.is_damage() => report.damage = Some(describe(&error)),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(report)
     }
 
-    /// Returns the data of each group. The first one is [`GroupId::METADATA`].
-    pub fn groups(&self) -> impl Iterator<Item = (GroupId, &GroupDataReport)> {
-        self.groups.iter().map(|(group, held)| (*group, held))
+    /// Reads only the files `identity` and `skips`.
+    fn without_log(directory: &Path) -> Result<(Self, Option<Skips>), RecoveryError> {
+        let files = file_system();
+        let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
+        if !names.contains(&PathBuf::from("log")) {
+            return Err(RecoveryError::NoMember(directory.to_owned()));
+        }
+        let (server, log, damage) = match meta_file::read(&*files, &directory.join("identity")) {
+            Ok(Some(IdentityFile { stage: Stage::Member { admission, log }, store, .. })) => {
+                let (cluster, node) = (admission.initial_members.cluster(), admission.node());
+                let initial_members = admission.initial_members;
+                (Some(ServerIdentity { cluster, node, store, initial_members }), log, None)
+            }
+            Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
+            Ok(None) => {
+                (None, None, Some(format!("the file `identity` in {} is missing", directory.display())))
+            }
+            Err(ServerError::Damaged(damage)) => (None, None, Some(damage)),
+            Err(error) => return Err(error.into()),
+        };
+        let skips = Skips::open(files, directory.join("skips")).ok();
+        let damage = damage.or_else(|| skips.is_none().then(|| "the file `skips` cannot be read".to_owned()));
+        Ok((Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), damage }, skips))
     }
 
-    /// Returns a description of damage that the server cannot repair, and that affects all groups. The server does not
-    /// start, but a recovery still uses everything that can be read.
-    #[must_use]
-    pub fn damage(&self) -> Option<&str> {
-        self.damage.as_deref()
+    fn expects_other_log(&self, incarnation: u64) -> bool {
+        self.log.is_some_and(|expected| expected != incarnation)
     }
 
     /// Returns the node id of the server.
@@ -185,12 +178,8 @@ impl GroupDataReport {
         let mut report = Self {
             replica: server.filter(|_| group <= GroupId::MAIN),
             damage: found.damage.as_ref().map(describe),
-            parts: Vec::new(),
             is_end_known: found.is_end_known,
-            snapshots: Vec::new(),
-            has_state: false,
-            changes: Vec::new(),
-            skipped: BTreeSet::new(),
+            ..Self::default()
         };
         for reader in &found.parts {
             report.add_part(group, reader)?;
@@ -207,9 +196,8 @@ impl GroupDataReport {
         for snapshot in intact {
             let is_marker = is_checkpoint_marker(&snapshot.data).map_err(StorageError::Io)?;
             if is_marker && !is_complete && snapshot.last.index.0 == current {
-                report
-                    .damage
-                    .get_or_insert(format!("its state in the directory `states/{state}` is incomplete"));
+                let damage = format!("its state in the directory `states/{state}` is incomplete");
+                report.damage.get_or_insert(damage);
             }
             if !is_marker || report.has_state {
                 report.snapshots.push(UsableSnapshot::of(group, &snapshot).map_err(StorageError::Io)?);
@@ -241,13 +229,7 @@ impl GroupDataReport {
             let membership = reader.initial_state()?.membership;
             // After a snapshot, the log knows only the membership in that.
             let membership = (part.snapshot == 0).then_some(membership);
-            self.snapshots.push(UsableSnapshot {
-                index: 1,
-                term,
-                is_initial: true,
-                membership,
-                metadata: None,
-            });
+            self.snapshots.push(UsableSnapshot::initial(term, membership));
         }
         self.replica = part.replica.map(NodeId).or(self.replica);
         self.parts.push(part);
@@ -255,37 +237,19 @@ impl GroupDataReport {
     }
 
     /// Returns the last entry that is known to be in the log. It may be damaged.
-    #[must_use]
-    pub fn last(&self) -> Option<EntryId> {
-        self.parts
-            .iter()
-            .rev()
-            .find(|part| part.last > 0)
-            .map(|part| EntryId::new(part.last_term(), part.last))
+    pub(super) fn last(&self) -> Option<EntryId> {
+        let part = self.parts.iter().rfind(|part| part.last > 0)?;
+        Some(EntryId::new(part.last_term(), part.last))
     }
 
     /// Returns the index up to which this server knows the entries to be committed.
-    #[must_use]
-    pub fn committed(&self) -> LogIndex {
+    pub(super) fn committed(&self) -> LogIndex {
         LogIndex(self.parts.iter().map(|part| part.commit).max().unwrap_or_default())
-    }
-
-    /// Returns the entries that cannot be read, but whose indexes and terms are known. A server repairs these by itself
-    /// if another one has them.
-    pub fn damaged_entries(&self) -> impl Iterator<Item = DamagedEntries> {
-        self.parts.iter().flat_map(|part| &part.damaged).copied()
-    }
-
-    /// Returns whether the current snapshot cannot be read.
-    #[must_use]
-    pub fn is_snapshot_damaged(&self) -> bool {
-        self.parts.last().is_some_and(|part| part.is_snapshot_damaged)
     }
 
     /// Returns whether the replica has lost entries that it had acknowledged. This is the case after its disk was
     /// restored from a copy, until the cluster has sent these entries again.
-    #[must_use]
-    pub fn has_lost_entries(&self) -> bool {
+    pub(super) fn has_lost_entries(&self) -> bool {
         self.parts.last().is_some_and(|part| part.has_lost_entries)
     }
 
@@ -301,16 +265,15 @@ impl GroupDataReport {
 }
 
 impl UsableSnapshot {
-    fn of(group: GroupId, snapshot: &Snapshot) -> io::Result<Self> {
-        let metadata = (group == GroupId::METADATA)
-            .then(|| snapshot.data.open().map(|mut it| read_metadata(&mut *it).ok()));
-        let EntryId { index, term } = snapshot.last;
-        let membership = Some(snapshot.membership.clone());
-        let metadata = metadata.transpose()?.flatten();
-        Ok(Self { index: index.0, term: term.0, is_initial: false, membership, metadata })
+    /// Returns the initial state of a group whose first entry has this term.
+    pub(super) const fn initial(term: u64, membership: Option<Membership>) -> Self {
+        Self { last: EntryId::new(term, 1), is_initial: true, membership, metadata: None }
     }
 
-    pub(super) const fn last(&self) -> EntryId {
-        EntryId::new(self.term, self.index)
+    fn of(group: GroupId, snapshot: &Snapshot) -> io::Result<Self> {
+        let metadata =
+            if group == GroupId::METADATA { read_metadata(&mut *snapshot.data.open()?).ok() } else { None };
+        let membership = Some(snapshot.membership.clone());
+        Ok(Self { last: snapshot.last, is_initial: false, membership, metadata })
     }
 }

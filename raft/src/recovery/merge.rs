@@ -60,19 +60,19 @@ impl MergedLog {
         // The data of the chosen server come first, so that few directories are read.
         sources.sort_by_key(|source| source.from != chosen);
         let beginnings = sources.iter().filter_map(|source| {
-            let snapshot = source.snapshot.filter(|snapshot| snapshot.index <= source.proved)?;
+            let snapshot = source.snapshot.filter(|snapshot| snapshot.last.index.0 <= source.proved)?;
             let has_metadata =
                 group != GroupId::METADATA || snapshot.is_initial || snapshot.metadata.is_some();
-            let entries = entries_after(snapshot.index, &sources);
-            let last = entries.last().map_or(snapshot.last(), |range| range.last);
+            let entries = entries_after(snapshot.last.index.0, &sources);
+            let last = entries.last().map_or(snapshot.last, |range| range.last);
             has_metadata.then_some((source, snapshot, entries, last))
         });
         let (source, snapshot, entries, last) = beginnings.min_by_key(|(source, snapshot, _, last)| {
-            let is_outdated = snapshot.index < source.replica.current_snapshot();
+            let is_outdated = snapshot.last.index.0 < source.replica.current_snapshot();
             (Reverse(last.index), is_outdated)
         })?;
         let changes = sources.iter().filter(|source| source.snapshot.is_none()).flat_map(Source::changes);
-        let changes = changes.filter(|(index, _)| *index > snapshot.index).collect();
+        let changes = changes.filter(|(index, _)| *index > snapshot.last.index.0).collect();
         Some(Self {
             snapshot: snapshot.clone(),
             snapshot_from: source.from,
@@ -89,15 +89,9 @@ impl MergedLog {
         let end =
             replicas.iter().filter_map(|(_, held)| held.last()).map(|last| last.index.0).fold(1, u64::max);
         let committed = replicas.iter().map(|(_, held)| held.committed().0).max().unwrap_or_default();
-        let snapshot = UsableSnapshot {
-            index: 1,
-            term: 1,
-            is_initial: true,
-            membership: Some(membership),
-            metadata: None,
-        };
+        let snapshot = UsableSnapshot::initial(1, Some(membership));
         Self {
-            last: snapshot.last(),
+            last: snapshot.last,
             snapshot,
             snapshot_from: from,
             entries: Vec::new(),
@@ -213,8 +207,8 @@ impl<'a> Source<'a> {
                 sources.push(Self { from, replica, part, snapshot: None, log, proved: 0 });
             }
             for snapshot in replica.snapshots.iter().rev() {
-                let UsableSnapshot { index, term, is_initial, .. } = *snapshot;
-                let (commit, terms) = (if is_initial { 0 } else { index }, vec![(index, term)]);
+                let (index, term) = (snapshot.last.index.0, snapshot.last.term.0);
+                let (commit, terms) = (if snapshot.is_initial { 0 } else { index }, vec![(index, term)]);
                 let log = LogSummary { commit, base: index, last: index, terms, ..LogSummary::default() };
                 sources.push(Self { from, replica, part: 0, snapshot: Some(snapshot), log, proved: 0 });
             }

@@ -6,41 +6,42 @@ use std::{
 };
 
 use super::{
-    error::RecoveryError,
     inspect::{DataDirReport, GroupDataReport, ServerIdentity},
     merge::{MergedLog, known_term},
 };
 use crate::{
     consensus::{EntryId, LogIndex, Membership, NodeId},
-    group::{GroupId, METADATA_NAME},
+    data_dir::RecoveryError,
+    group::GroupId,
     metadata::ClusterMetadata,
 };
 
 /// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known. The
-/// `Display` implementation prints a table, followed by warnings.
+/// `Display` implementation prints what each directory has, then how each group continues, and then warnings.
 ///
 /// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's first
 /// server.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RecoveryPlan {
     pub(super) reports: Vec<DataDirReport>,
     pub(super) server: ServerIdentity,
     /// The servers and groups after the last entry of the metadata that is kept.
     pub(super) metadata: ClusterMetadata,
     /// A node id that is greater than all that the survivors know.
     pub(super) free_node: u64,
-    pub(super) choices: Vec<Choice>,
-    pub(super) lost: Vec<LostGroup>,
+    pub(super) groups: Vec<GroupPlan>,
+    /// The name of each group that cannot be recovered, or its id if the name is lost too, with the reason.
+    pub(super) lost: Vec<(String, String)>,
     pub(super) is_loss_accepted: bool,
 }
 
 /// How one group continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct Choice {
+pub struct GroupPlan {
     /// The group.
     pub group: GroupId,
-    /// The name of the group. It is empty for the main group.
+    /// The name of the group.
     pub name: String,
     /// The last entry that is kept.
     pub last: EntryId,
@@ -61,48 +62,38 @@ pub struct Choice {
     has_majority: bool,
 }
 
-/// A group that cannot be recovered.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct LostGroup {
-    /// The group.
-    pub group: GroupId,
-    /// The name of the group, or its id if the name is lost too.
-    pub name: String,
-    /// The reason.
-    pub reason: String,
-}
-
-impl Plan {
-    /// Creates a plan from the reports of **all** surviving servers of a cluster, including the damaged ones. A damaged
-    /// server may have the only intact copy of an entry.
+impl RecoveryPlan {
+    /// Creates a plan from the directories of **all** surviving servers of a cluster, including the damaged ones. A damaged
+    /// server may have the only intact copy of an entry. The servers must be stopped.
+    ///
+    /// This reads and verifies all entries and snapshots, and continues after any damage.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if the reports do not belong together, or if none contains the metadata or the main
-    /// group.
-    pub fn of(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
+    /// Returns a [`RecoveryError`] if a directory does not belong to a member of a cluster or may not be read, if the
+    /// directories do not belong together, or if none contains the metadata or the main group.
+    pub fn of(directories: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<Self, RecoveryError> {
+        let reports = directories.into_iter().map(|directory| DataDirReport::of(directory.as_ref()));
+        Self::of_reports(reports.collect::<Result<_, _>>()?)
+    }
+
+    pub(super) fn of_reports(reports: Vec<DataDirReport>) -> Result<Self, RecoveryError> {
         let server = check(&reports)?.clone();
         check_histories(&reports)?;
         let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
         // The metadata begin with the initial members, which each server knows. So their loss need not cost the main group.
         let log = own.merge().or_else(|reason| {
             let from = reports.iter().position(|report| report.groups.contains_key(&GroupId::MAIN));
-            let from = from.ok_or(RecoveryError::MetadataLost(reason))?;
-            Ok::<_, RecoveryError>(MergedLog::initial(
-                from,
-                &own.replicas,
-                server.initial_members.membership(),
-            ))
+            let initial = |from| MergedLog::initial(from, &own.replicas, server.initial_members.membership());
+            from.map(initial).ok_or(RecoveryError::MetadataLost(reason))
         })?;
         let [metadata, latest] =
             [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
-        let (mut choices, mut lost) =
-            (vec![own.choice(METADATA_NAME.to_owned(), log, &metadata)], Vec::new());
-        for (group, placement) in metadata.groups.groups() {
-            let (survivors, name) = (Survivors::of(group, &reports, &metadata), placement.name.clone());
+        let (mut groups, mut lost) = (vec![own.plan(log, &metadata)], Vec::new());
+        for (group, _) in metadata.groups.groups() {
+            let survivors = Survivors::of(group, &reports, &metadata);
             match survivors.merge() {
-                Ok(log) => choices.push(survivors.choice(name, log, &metadata)),
-                Err(reason) => lost.push(LostGroup { group, name, reason }),
+                Ok(log) => groups.push(survivors.plan(log, &metadata)),
+                Err(reason) => lost.push((metadata.name_of(group), reason)),
             }
         }
         let held = reports.iter().flat_map(|report| report.groups.keys().copied());
@@ -112,42 +103,30 @@ impl Plan {
                 && metadata.groups.group(*group).is_none()
                 && !latest.groups.was_removed(*group)
         });
-        lost.extend(later.into_iter().map(|group| {
-            LostGroup {
-                group,
-                name: latest
-                    .groups
-                    .group(group)
-                    .map_or_else(|| group.to_string(), |placement| placement.name.clone()),
-                reason: "the entry of the metadata that has created it is lost".to_owned(),
-            }
-        }));
+        let reason = "the entry of the metadata that has created it is lost";
+        lost.extend(later.into_iter().map(|group| (latest.name_of(group), reason.to_owned())));
         let survivors = reports.iter().filter_map(DataDirReport::node);
         let free_node =
             survivors.map(|node| node.0.saturating_add(1)).fold(latest.members.free_node(), u64::max);
-        Ok(Self { reports, server, metadata, free_node, choices, lost, is_loss_accepted: false })
+        Ok(Self { reports, server, metadata, free_node, groups, lost, is_loss_accepted: false })
     }
 
     /// Returns how each group continues. The first one has the metadata.
-    #[must_use]
-    pub fn choices(&self) -> &[Choice] {
-        &self.choices
-    }
-
-    /// Returns the groups that cannot be recovered. If a program starts a group with the same name, that group is empty, and so is a
-    /// main group that is lost.
-    #[must_use]
-    pub fn lost(&self) -> &[LostGroup] {
-        &self.lost
-    }
-
-    /// Returns whether the survivors show that something is lost: [a whole group](Self::lost), or [a part of
-    /// one](Choice::has_loss). Such a plan is only executed after [`accept_loss`](Self::accept_loss).
     ///
-    /// Even without this, the [missing servers](Choice::missing) may have committed more.
+    /// A group that cannot be recovered is not among them. If a program starts a group with the same name, that group is
+    /// empty, and so is a main group that is lost.
+    #[must_use]
+    pub fn groups(&self) -> &[GroupPlan] {
+        &self.groups
+    }
+
+    /// Returns whether the survivors show that something is lost: a whole group, or [a part of
+    /// one](GroupPlan::has_loss). Such a plan is only executed after [`accept_loss`](Self::accept_loss).
+    ///
+    /// Even without this, the [missing servers](GroupPlan::missing) may have committed more.
     #[must_use]
     pub fn has_loss(&self) -> bool {
-        !self.lost.is_empty() || self.choices.iter().any(Choice::has_loss)
+        !self.lost.is_empty() || self.groups.iter().any(GroupPlan::has_loss)
     }
 
     /// Allows the plan to be executed although it [has a loss](Self::has_loss).
@@ -157,30 +136,15 @@ impl Plan {
         self
     }
 
-    /// Returns the directories from which the data of a group are taken. The first one has the snapshot.
-    pub fn directories_of(&self, choice: &Choice) -> impl Iterator<Item = &Path> {
-        let first = choice.log.snapshot_from;
-        let others: BTreeSet<_> = choice.sources().filter(|from| *from != first).collect();
-        std::iter::once(first)
-            .chain(others)
-            .filter_map(|from| self.reports.get(from))
-            .map(DataDirReport::directory)
-    }
-
     /// Returns whether the survivors that can start are a majority of every group. Try to start them as they are before
     /// a recovery: they [repair each other](crate::guide::damage) if they can, and the cluster stays the same.
     #[must_use]
     pub fn has_majority(&self) -> bool {
-        self.lost.is_empty() && self.choices.iter().all(|choice| choice.has_majority)
-    }
-
-    /// Returns the indexes of the reports whose data are used.
-    pub(super) fn sources(&self) -> BTreeSet<usize> {
-        self.choices.iter().flat_map(Choice::sources).collect()
+        self.lost.is_empty() && self.groups.iter().all(|group| group.has_majority)
     }
 }
 
-impl Choice {
+impl GroupPlan {
     /// Returns whether entries are lost that a survivor had: they are damaged wherever they are, or follow such an
     /// entry, or may have been in the part of a log that is [unreadable](Self::unreadable).
     #[must_use]
@@ -188,7 +152,8 @@ impl Choice {
         self.end > self.last.index || !self.unreadable.is_empty()
     }
 
-    fn sources(&self) -> impl Iterator<Item = usize> {
+    /// Returns the indexes of the reports whose data are used.
+    pub(super) fn sources(&self) -> impl Iterator<Item = usize> {
         self.log.entries.iter().map(|range| range.from).chain([self.log.snapshot_from])
     }
 }
@@ -200,13 +165,11 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
     for report in reports {
         let Some(server) = &report.server else { continue };
         if let Some(other) = stores.insert(server.store, &report.directory) {
-            let [one, other] = [other, &report.directory].map(Clone::clone);
-            return Err(RecoveryError::SameServer { node: server.node, one, other });
+            return Err(RecoveryError::SameServer(other.clone(), report.directory.clone(), server.node));
         }
         let (known, before) = *first.get_or_insert((report, server));
         if before.cluster != server.cluster {
-            let [one, other] = [known, report].map(|report| report.directory.clone());
-            return Err(RecoveryError::OtherCluster { one, other });
+            return Err(RecoveryError::OtherCluster(known.directory.clone(), report.directory.clone()));
         }
     }
     let nothing =
@@ -223,10 +186,8 @@ fn check_histories(reports: &[DataDirReport]) -> Result<(), RecoveryError> {
             let others = other.groups.get(&group).into_iter().flat_map(|held| &held.parts);
             for (theirs, own) in others.flat_map(|theirs| held.parts.iter().map(move |own| (theirs, own))) {
                 let index = own.commit.min(theirs.commit);
-                if known_term(own, index)
-                    .zip(known_term(theirs, index))
-                    .is_some_and(|(own, theirs)| own != theirs)
-                {
+                let terms = known_term(own, index).zip(known_term(theirs, index));
+                if terms.is_some_and(|(own, theirs)| own != theirs) {
                     let [one, other] = [one, other].map(|report| report.directory.clone());
                     return Err(RecoveryError::Diverged { group, index, one, other });
                 }
@@ -248,17 +209,12 @@ impl<'a> Survivors<'a> {
     fn of(group: GroupId, reports: &'a [DataDirReport], metadata: &ClusterMetadata) -> Self {
         // Ignore replicas that have left the group, because they may have missed all later entries.
         let has_left = |replica: NodeId| {
-            metadata
-                .groups
-                .last_replica_on(group, group.server_of(replica))
-                .is_some_and(|left| left >= replica)
+            let last_left = metadata.groups.last_replica_on(group, group.server_of(replica));
+            last_left.is_some_and(|left| left >= replica)
         };
         let replicas = reports.iter().enumerate().filter_map(|(from, report)| {
-            report
-                .groups
-                .get(&group)
-                .filter(|held| !held.replica.is_some_and(has_left))
-                .map(|held| (from, held))
+            let held = report.groups.get(&group)?;
+            (!held.replica.is_some_and(has_left)).then_some((from, held))
         });
         Self { group, reports, replicas: replicas.collect() }
     }
@@ -278,9 +234,9 @@ impl<'a> Survivors<'a> {
         })
     }
 
-    fn choice(&self, name: String, log: MergedLog, metadata: &ClusterMetadata) -> Choice {
-        let (group, last, committed, end) =
-            (self.group, log.last, LogIndex(log.committed), LogIndex(log.end));
+    fn plan(&self, log: MergedLog, metadata: &ClusterMetadata) -> GroupPlan {
+        let (group, name) = (self.group, metadata.name_of(self.group));
+        let (last, committed, end) = (log.last, LogIndex(log.committed), LogIndex(log.end));
         let membership = log.membership();
         // A replica with damaged entries still shows which entries it has acknowledged.
         let is_known = |node| {
@@ -308,7 +264,7 @@ impl<'a> Survivors<'a> {
         let decided = metadata.groups.group(group).into_iter().flat_map(|placement| &placement.skipped);
         let skipped =
             self.replicas.iter().flat_map(|(_, held)| &held.skipped).chain(decided).copied().collect();
-        Choice { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
+        GroupPlan { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
     }
 
     /// Returns whether this replica has survived with all its promises, and without damage that is beyond repair.

@@ -1,10 +1,10 @@
 //! Tests which entries are kept. `tests/nodes/server/recovery.rs` tests the rest with real servers.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::path::PathBuf;
 
 use super::{
-    DataDirReport, GroupDataReport, Plan, RecoveryError,
-    inspect::{ServerIdentity, UsableSnapshot},
+    RecoveryError, RecoveryPlan,
+    inspect::{DataDirReport, GroupDataReport, ServerIdentity, UsableSnapshot},
 };
 use crate::{
     consensus::{ChangeStep, ConfChange, EntryId, EntryKind, Membership, NodeId, Proposal},
@@ -20,7 +20,8 @@ const ORDERS: GroupId = GroupId(2);
 
 fn snapshot(term: u64, index: u64) -> UsableSnapshot {
     let membership = Some(Membership::of_voters([1, 2, 3].map(NodeId)));
-    UsableSnapshot { index, term, is_initial: index == 1, membership, metadata: Some(example(3, "orders").1) }
+    let metadata = Some(example(3, "orders").1);
+    UsableSnapshot { last: EntryId::new(term, index), is_initial: index == 1, membership, metadata }
 }
 
 /// Returns a log from entry 1 on. `terms` contains each term with the index of its last entry.
@@ -31,14 +32,10 @@ fn log(commit: u64, terms: &[(u64, u64)]) -> GroupDataReport {
         part.last = last;
     }
     GroupDataReport {
-        replica: None,
-        damage: None,
         parts: vec![part],
         is_end_known: true,
         snapshots: terms.first().map(|(term, _)| snapshot(*term, 1)).into_iter().collect(),
-        has_state: false,
-        changes: Vec::new(),
-        skipped: BTreeSet::new(),
+        ..GroupDataReport::default()
     }
 }
 
@@ -86,17 +83,16 @@ fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataD
 }
 
 /// Returns the plan for the servers n1, n2, …, whose three groups all have these logs.
-fn plan<const N: usize>(logs: [GroupDataReport; N]) -> Plan {
-    Plan::of((1..).zip(logs).map(|(node, log)| report(node, vec![log; 3])).collect()).unwrap()
+fn plan<const N: usize>(logs: [GroupDataReport; N]) -> RecoveryPlan {
+    RecoveryPlan::of_reports((1..).zip(logs).map(|(node, log)| report(node, vec![log; 3])).collect()).unwrap()
 }
 
 /// Returns the last entry that is kept, the last one that has existed, and the directories that are used.
 fn kept<const N: usize>(logs: [GroupDataReport; N]) -> String {
     let plan = plan(logs);
-    let choice = &plan.choices()[2];
+    let choice = &plan.groups()[2];
     assert_eq!(plan.has_loss(), choice.end > choice.last.index);
-    let from: String = plan.directories_of(choice).map(|path| format!(" {}", path.display())).collect();
-    format!("{} of {} from{from}", choice.last, choice.end)
+    format!("{} of {} from {}", choice.last, choice.end, plan.directories_of(choice))
 }
 
 #[test]
@@ -128,9 +124,9 @@ fn any_damage_to_four_entries_on_three_servers_loses_only_what_follows_an_entry_
             let damaged = (2..=5).filter(|index| is_damaged(server, *index));
             report(server + 1, [damaged.fold(log(5, &[(1, 3), (2, 5)]), GroupDataReport::damaged)])
         });
-        let plan = Plan::of(reports.collect()).unwrap();
+        let plan = RecoveryPlan::of_reports(reports.collect()).unwrap();
         let hole = (2..=5).find(|index| (0..3).all(|server| is_damaged(server, *index)));
-        let own = &plan.choices()[0];
+        let own = &plan.groups()[0];
         assert_eq!((own.last.index.0 + 1, own.has_loss()), (hole.unwrap_or(6), hole.is_some()), "{damage}");
         for range in &own.log.entries {
             assert!((range.first..=range.last.index.0).all(|index| !is_damaged(range.from as u64, index)));
@@ -144,7 +140,7 @@ fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
     assert_eq!(kept([chosen().damaged(3), other().compacted(4)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(5).without_snapshot(), other().compacted(2)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(7).without_snapshot(), other()]), "6@3 of 9 from 2");
-    let alone = Plan::of(vec![report(1, [chosen().compacted(5).without_snapshot()])]);
+    let alone = RecoveryPlan::of_reports(vec![report(1, [chosen().compacted(5).without_snapshot()])]);
     assert!(matches!(alone, Err(RecoveryError::MetadataLost(_))), "{alone:?}");
 }
 
@@ -152,11 +148,12 @@ fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
 fn the_main_group_is_recovered_without_the_metadata() {
     let main = || log(9, &[(1, 9)]);
     // The first leader of the metadata was not elected yet.
-    let early = Plan::of(vec![report(1, [log(0, &[]), main()])]).unwrap();
-    assert_eq!((early.choices()[1].last.index.0, early.has_loss()), (9, false));
+    let early = RecoveryPlan::of_reports(vec![report(1, [log(0, &[]), main()])]).unwrap();
+    assert_eq!((early.groups()[1].last.index.0, early.has_loss()), (9, false));
     let damaged =
-        Plan::of(vec![report(1, [main().compacted(5).without_snapshot(), main(), main()])]).unwrap();
-    assert_eq!((damaged.choices()[1].last.index.0, damaged.lost().len(), damaged.has_loss()), (9, 1, true));
+        RecoveryPlan::of_reports(vec![report(1, [main().compacted(5).without_snapshot(), main(), main()])])
+            .unwrap();
+    assert_eq!((damaged.groups()[1].last.index.0, damaged.lost.len(), damaged.has_loss()), (9, 1, true));
 }
 
 #[test]
@@ -177,8 +174,10 @@ fn a_loss_is_described_and_needs_consent() {
     assert!(text(4).contains("it cannot be known whether"), "{}", text(4));
 
     for orders in [None, Some(log(0, &[]))] {
-        let plan = Plan::of(vec![report(1, vec![log(1, &[(1, 9)]); 2].into_iter().chain(orders))]).unwrap();
-        assert_eq!((plan.choices().len(), plan.lost().len()), (2, 1));
+        let plan =
+            RecoveryPlan::of_reports(vec![report(1, vec![log(1, &[(1, 9)]); 2].into_iter().chain(orders))])
+                .unwrap();
+        assert_eq!((plan.groups().len(), plan.lost.len()), (2, 1));
         let error = plan.execute("/nowhere", |_, _| ()).unwrap_err().to_string();
         assert!(error.contains("the group orders is lost: no directory contains any of its data"), "{error}");
     }
@@ -197,13 +196,13 @@ fn the_voters_include_a_change_that_only_another_survivor_can_read() {
 fn only_survivors_that_can_start_count_for_a_majority() {
     let whole = || log(1, &[(1, 5)]);
     assert!(plan([whole(), whole()]).has_majority());
-    assert_eq!(plan([whole()]).choices()[0].missing, [NodeId(2), NodeId(3)]);
+    assert_eq!(plan([whole()]).groups()[0].missing, [NodeId(2), NodeId(3)]);
     let mut forgetful = whole();
     forgetful.parts[0].has_lost_entries = true;
     assert!(!plan([forgetful, whole()]).has_majority(), "it may have acknowledged more");
 
     let repairable = plan([whole().damaged(2), whole().damaged(3)]);
-    assert!(repairable.has_majority() && repairable.choices()[0].missing.is_empty());
+    assert!(repairable.has_majority() && repairable.groups()[0].missing.is_empty());
     let waiting = plan([whole().damaged(5), log(1, &[(1, 4)])]);
     assert!(waiting.has_loss() && waiting.has_majority(), "only n3 knows whether 5 is committed");
 }
@@ -211,20 +210,20 @@ fn only_survivors_that_can_start_count_for_a_majority() {
 #[test]
 fn survivors_that_have_committed_different_entries_are_not_merged() {
     let reports = vec![report(1, [log(32, &[(1, 30), (2, 33)])]), report(2, [log(36, &[(1, 37)])])];
-    assert!(matches!(Plan::of(reports), Err(RecoveryError::Diverged { index: 32, .. })));
+    assert!(matches!(RecoveryPlan::of_reports(reports), Err(RecoveryError::Diverged { index: 32, .. })));
 }
 
 /// The entry of the metadata that has decided the skip may be lost.
 #[test]
 fn a_skip_that_only_the_file_of_a_survivor_knows_is_kept() {
     let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
-    let mut survivor = RestoredCluster::begin(file_system(), directory.path(), predecessor).unwrap();
+    let mut survivor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
     let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));
     survivor.add_group(GroupId::METADATA, EntryId::new(1, 1), metadata).unwrap();
     survivor.finish().unwrap();
     let skips = Skips::open(file_system(), directory.path().join("skips")).unwrap();
     skips.learn(GroupId::MAIN, 1, &[2].into());
     skips.promise(GroupId::MAIN, 3, 1).unwrap();
-    let plan = Plan::of(vec![super::inspect(directory.path()).unwrap()]).unwrap();
-    assert_eq!(plan.choices()[1].skipped, [2].into(), "a promise is no decision");
+    let plan = RecoveryPlan::of([directory.path()]).unwrap();
+    assert_eq!(plan.groups()[1].skipped, [2].into(), "a promise is no decision");
 }

@@ -37,7 +37,7 @@ use self::{
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
-    health::{Conditions, Kind, raise},
+    health::{Conditions, event},
     protocol::ReplicaSummary,
     runtime::Export,
     storage::{DiskLog, DiskReader, LogSummary, describe_entries},
@@ -313,9 +313,9 @@ impl Repairer {
 
     /// Tells the operator of a repair.
     pub(crate) fn record(&self, group: GroupId, what: &str) {
-        raise!(
+        event!(
             self.conditions,
-            Kind::DataRepaired,
+            "data_repaired",
             "the data of {group} on this server were damaged, and {what}; if this happens again, replace the disk"
         );
     }

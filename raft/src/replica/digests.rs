@@ -1,34 +1,35 @@
-//! Computes the digests of the replicas on a server, and decides when their groups are due for a comparison.
+//! Computes the digests of the replicas on a server, and decides when their groups are due for a
+//! [comparison](crate::admin::Comparison).
 //!
 //! The thread of a state machine only takes a view of the state, as it does for a snapshot. Another thread hashes it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
-use super::{Replica, machine::ReplicaQuery, state_type::StateType};
+use super::state_type::StateType;
 use crate::{
-    consensus::LogIndex,
+    LogIndex,
+    admin::{ReplicaDigest, StateHash},
     env::{self, Instant, sync::Mutex},
     group::GroupId,
-    protocol::{DigestResponse, ReplicaDigest},
-    runtime::Consistency,
     storage::checksum,
     typed::UserState,
-    util::blocking_pool::BlockingPool,
+    util::{blocking_pool::BlockingPool, millis},
 };
 
-/// The maximum number of comparisons in which a server takes part at the same time. Each may hold a copy of a state.
-const COMPARISONS_MAX: usize = 32;
+/// The maximum number of digests that a server computes at the same time, and that one replica does. Each may hold a copy of a
+/// state, and a replica that catches up may meet many `Digest` entries at once.
+const COMPUTING_MAX: (usize, usize) = (32, 2);
+
+/// The number of digests that a replica keeps for the others, which may be behind.
+const KEPT: usize = 4;
 
 /// The number of threads that compute digests. With two, one large state does not delay all others.
 const THREADS: usize = 2;
-
-/// A comparison is forgotten if its comparer has not asked for this time.
-const COMPARISON_LIFETIME: Duration = Duration::from_secs(15);
 
 /// After a digest, the server begins no comparison for this many times as long as the digest has taken. So large states
 /// are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of one processor.
@@ -52,33 +53,17 @@ pub(crate) struct Digests {
 /// Times are milliseconds since the start, because there may be tens of thousands of groups.
 #[derive(Default)]
 struct State {
-    /// The comparisons in progress by their ids, each with the time of the comparer's last request.
-    comparisons: BTreeMap<(GroupId, u64), (Progress, Instant)>,
+    /// The last digests of each replica, the oldest first.
+    digests: BTreeMap<GroupId, Vec<ReplicaDigest>>,
+    /// The group of each digest that is being computed.
+    computing: Vec<GroupId>,
+    /// The groups with a digest that this server has not compared yet.
+    fresh: VecDeque<GroupId>,
     /// The groups whose states have changed since their last digests, with the times at which they are due.
     due: BTreeMap<GroupId, u64>,
     /// The server begins no comparison before this time.
     pause_end: u64,
     without_digest: BTreeSet<GroupId>,
-}
-
-enum Progress {
-    Expected,
-    Computing,
-    Done(Result<ReplicaDigest, String>),
-}
-
-impl Replica {
-    /// Begins the digest of the current state for the comparison `id`. This needs no leader, and does not wake the group.
-    pub(crate) fn begin_digest(&self, digests: &Arc<Digests>, id: u64) {
-        let (digests, group, node, state_type) =
-            (Arc::clone(digests), self.group, self.node.clone(), self.state_type);
-        // The index that a node has reached never goes back. It is that of its state once that has caught up with it.
-        let consistency = Consistency::AtLeast(node.last_applied());
-        let begin = move |state: &dyn UserState, _: &_| {
-            digests.begin((group, id), node.last_applied(), state, state_type);
-        };
-        drop(self.node.query_state(ReplicaQuery(Box::new(begin)), consistency));
-    }
 }
 
 impl Digests {
@@ -95,14 +80,20 @@ impl Digests {
 
     /// Returns the time at which `delay` will have passed.
     fn after(&self, delay: Duration) -> u64 {
-        u64::try_from(self.started.elapsed().saturating_add(delay).as_millis()).unwrap_or(u64::MAX)
+        millis(self.started.elapsed().saturating_add(delay))
     }
 
-    /// Records that the state of a replica has changed, or was just loaded.
+    /// Records that the state of a replica has changed.
     pub(super) fn on_changed(&self, group: GroupId) {
         if let Some(interval) = self.interval.filter(|_| group != GroupId::METADATA) {
             self.state.lock().due.entry(group).or_insert_with(|| self.after(interval));
         }
+    }
+
+    /// Records that a replica has got a new state, which its earlier digests do not describe.
+    pub(super) fn on_loaded(&self, group: GroupId) {
+        self.forget(group);
+        self.on_changed(group);
     }
 
     /// Has a group compared again after a while, even if it does not change.
@@ -121,14 +112,10 @@ impl Digests {
     pub(crate) fn take_due(&self, leads: impl Fn(GroupId) -> bool) -> Option<GroupId> {
         let (interval, now) = (self.interval?, self.after(Duration::ZERO));
         let mut due: Vec<_> = {
-            let mut state = self.state.lock();
-            state.forget_abandoned();
-            let is_busy =
-                state.comparisons.values().any(|(progress, _)| matches!(progress, Progress::Computing));
-            if is_busy || now < state.pause_end {
+            let State { due, without_digest, computing, pause_end, .. } = &mut *self.state.lock();
+            if !computing.is_empty() || now < *pause_end {
                 return None;
             }
-            let State { due, without_digest, .. } = &mut *state;
             due.retain(|group, _| !without_digest.contains(group));
             due.iter().filter(|(_, due)| **due <= now).map(|(group, due)| (*due, *group)).collect()
         };
@@ -139,9 +126,19 @@ impl Digests {
         Some(group)
     }
 
-    /// Forgets a group that no longer has a replica on this server.
+    /// Takes a group with a digest that this server has not compared yet.
+    pub(crate) fn take_fresh(&self) -> Option<GroupId> {
+        self.state.lock().fresh.pop_front()
+    }
+
+    pub(crate) fn of(&self, group: GroupId) -> Vec<ReplicaDigest> {
+        self.state.lock().digests.get(&group).cloned().unwrap_or_default()
+    }
+
+    /// Forgets a state that is no longer on this server.
     pub(crate) fn forget(&self, group: GroupId) {
         let mut state = self.state.lock();
+        state.digests.remove(&group);
         state.due.remove(&group);
         state.without_digest.remove(&group);
     }
@@ -151,107 +148,82 @@ impl Digests {
         self.state.lock().without_digest.len() as u64
     }
 
-    /// Takes part in a comparison, unless there are too many.
-    pub(crate) fn expect(&self, group: GroupId, id: u64) -> Result<(), &'static str> {
-        let mut state = self.state.lock();
-        state.forget_abandoned();
-        if state.comparisons.len() >= COMPARISONS_MAX {
-            return Err("it is busy with other comparisons");
-        }
-        state.comparisons.entry((group, id)).or_insert((Progress::Expected, Instant::now()));
-        Ok(())
-    }
-
-    /// Returns how far the digest for a comparison is.
-    pub(crate) fn progress(&self, group: GroupId, id: u64, is_active_leader: bool) -> DigestResponse {
-        let mut state = self.state.lock();
-        let Some((progress, asked)) = state.comparisons.get_mut(&(group, id)) else {
-            return DigestResponse::Unavailable("it was restarted during the comparison".to_owned());
-        };
-        *asked = Instant::now();
-        match progress {
-            Progress::Expected => DigestResponse::Ready { is_active_leader },
-            Progress::Computing => DigestResponse::Computing,
-            Progress::Done(done) => {
-                done.clone().map_or_else(DigestResponse::Unavailable, DigestResponse::Computed)
-            }
-        }
-    }
-
-    /// Ends a comparison. A digest that is still being computed counts against the limit until it is done.
-    pub(crate) fn end(&self, group: GroupId, id: u64) {
-        let comparisons = &mut self.state.lock().comparisons;
-        comparisons
-            .retain(|key, (progress, _)| *key != (group, id) || matches!(progress, Progress::Computing));
-    }
-
-    pub(super) fn is_expected(&self, group: GroupId, id: u64) -> bool {
-        matches!(self.state.lock().comparisons.get(&(group, id)), Some((Progress::Expected, _)))
-    }
-
-    /// Begins the digest for a comparison, if it is expected. `state` contains the log up to `index`.
+    /// Begins the digest for the `Digest` entry at `index`, which `user` has just applied.
     pub(super) fn begin(
         self: &Arc<Self>,
-        (group, id): (GroupId, u64),
+        group: GroupId,
         index: LogIndex,
-        state: &dyn UserState,
+        user: &dyn UserState,
         state_type: StateType,
     ) {
-        if !self.is_expected(group, id) {
-            return;
+        let mut state = self.state.lock();
+        let own = state.computing.iter().filter(|other| **other == group).count();
+        let is_busy = state.computing.len() >= COMPUTING_MAX.0 || own >= COMPUTING_MAX.1;
+        let digests = state.digests.entry(group).or_default();
+        digests.drain(..digests.len().saturating_sub(KEPT - 1));
+        digests.reserve_exact(1);
+        digests.push(ReplicaDigest {
+            index: index.0,
+            result: is_busy.then(|| Err("it is busy with other digests".to_owned())),
+        });
+        if is_busy {
+            drop(state);
+            return self.on_changed(group);
         }
+        state.due.remove(&group);
+        state.computing.push(group);
+        drop(state);
+
         let begin = Instant::now();
-        let (view, viewing, digests) = (state.view(), begin.elapsed(), Arc::clone(self));
-        {
-            let mut state = self.state.lock();
-            state.due.remove(&group);
-            state.comparisons.insert((group, id), (Progress::Computing, begin));
-        }
+        let view =
+            catch_unwind(AssertUnwindSafe(|| user.view())).unwrap_or_else(|_| Err("it has panicked".into()));
+        let (viewing, digests) = (begin.elapsed(), Arc::clone(self));
         let compute = move || {
             let begin = Instant::now();
             let digest = catch_unwind(AssertUnwindSafe(|| (state_type.digest)(&*view?)));
-            let digest = match digest.unwrap_or_else(|_| Err("it has panicked".into())) {
-                Ok(Some(digest)) => Ok(ReplicaDigest {
-                    index: index.0,
+            let result = match digest.unwrap_or_else(|_| Err("it has panicked".into())) {
+                Ok(Some(digest)) => Ok(StateHash {
                     value: digest.value(),
                     program: digests.executable ^ u64::from(checksum(0, state_type.name.as_bytes())),
                     version: state_type.version,
                     layout: digest.layout(),
-                    equal_at: 0,
                 }),
                 Ok(None) => Err(NO_DIGEST.to_owned()),
                 Err(error) => Err(format!("its digest has failed ({error})")),
             };
-            digests.finish((group, id), digest, viewing + begin.elapsed());
+            digests.finish(group, index, result, viewing + begin.elapsed());
         };
         if let Err(error) = self.threads.run(Box::new(compute)) {
-            self.finish((group, id), Err(format!("it cannot start a thread ({error})")), viewing);
+            self.finish(group, index, Err(format!("it cannot start a thread ({error})")), viewing);
         }
     }
 
-    fn finish(&self, (group, id): (GroupId, u64), digest: Result<ReplicaDigest, String>, took: Duration) {
-        let mut state = self.state.lock();
-        state.pause_end = state.pause_end.max(self.after(took.saturating_mul(PAUSE_FACTOR)));
-        if digest.as_ref().is_err_and(|reason| reason == NO_DIGEST) {
-            state.without_digest.insert(group);
+    fn finish(&self, group: GroupId, index: LogIndex, result: Result<StateHash, String>, took: Duration) {
+        let State { digests, computing, fresh, pause_end, without_digest, .. } = &mut *self.state.lock();
+        *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR)).max(*pause_end);
+        computing.iter().position(|other| *other == group).map(|position| computing.swap_remove(position));
+        // The state may have been replaced meanwhile.
+        let Some(digest) =
+            digests.get_mut(&group).and_then(|all| all.iter_mut().find(|it| it.index == index.0))
+        else {
+            return;
+        };
+        if result.as_ref().is_err_and(|reason| reason == NO_DIGEST) {
+            without_digest.insert(group);
         } else {
-            state.without_digest.remove(&group);
+            without_digest.remove(&group);
         }
-        state.comparisons.insert((group, id), (Progress::Done(digest), Instant::now()));
-    }
-}
-
-impl State {
-    fn forget_abandoned(&mut self) {
-        self.comparisons.retain(|_, (progress, asked)| {
-            matches!(progress, Progress::Computing) || asked.elapsed() < COMPARISON_LIFETIME
-        });
+        digest.result = Some(result);
+        if !fresh.contains(&group) {
+            fresh.push_back(group);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::typed::Typed;
 
     const GROUP: GroupId = GroupId(7);
 
@@ -266,29 +238,20 @@ mod tests {
     #[test]
     fn a_digest_that_takes_long_delays_the_next_comparison() {
         let digests = Digests::new(Some(Duration::ZERO));
-        digests.finish((GROUP, 1), Ok(ReplicaDigest::default()), Duration::from_secs(3));
+        digests.finish(GROUP, LogIndex(1), Ok(StateHash::default()), Duration::from_secs(3));
         digests.on_changed(GROUP);
         assert_eq!(digests.take_due(|_| true), None);
         assert!(digests.state.lock().pause_end >= 600_000);
     }
 
     #[test]
-    fn a_command_that_nobody_expects_takes_no_view() {
-        #[derive(serde::Serialize, serde::Deserialize)]
-        struct Large;
-        impl Clone for Large {
-            fn clone(&self) -> Self {
-                panic!("a large state is cloned")
-            }
-        }
-        impl crate::Replicated for Large {
-            type Command = ();
-            type Reply = ();
-            fn apply(&mut self, (): ()) {}
-        }
-        let digests = Digests::new(None);
-        digests.expect(GROUP, 1).unwrap();
-        digests.begin((GROUP, 2), LogIndex(5), &crate::typed::Typed::new(Large), StateType::of::<Large>());
-        assert!(digests.is_expected(GROUP, 1));
+    fn a_replica_that_catches_up_takes_few_views_and_stays_due() {
+        let digests = Digests::new(Some(Duration::ZERO));
+        digests.state.lock().computing = vec![GROUP; COMPUTING_MAX.1];
+        (1..=9)
+            .for_each(|index| digests.begin(GROUP, LogIndex(index), &Typed::new(()), StateType::of::<()>()));
+        assert!(digests.of(GROUP).iter().all(|digest| matches!(digest.result, Some(Err(_)))));
+        assert_eq!(digests.of(GROUP).len(), KEPT);
+        assert_eq!(digests.state.lock().due.len(), 1);
     }
 }

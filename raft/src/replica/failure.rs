@@ -53,14 +53,13 @@ use std::{
 
 use slog::{Logger, error, info};
 
-pub(super) use crate::data_dir::Method;
 use crate::{
     consensus::LogIndex,
     data_dir::{AbortTracker, Applying, Call, DataDir, Skips},
     env::sync::Mutex,
     error::ServerError,
     group::{GroupId, describe_group},
-    runtime::{Failure, panic_message},
+    runtime::{Failure, FailureCause, Method, panic_message},
     state_machine::UnknownCommand,
     typed::DatabaseError,
 };
@@ -90,7 +89,7 @@ pub(super) struct ApplyGuard {
     /// The last method that has changed the state for this entry, unless that is committed.
     uncommitted: Option<Method>,
     /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even made.
-    current: Option<(Method, Option<&'static str>)>,
+    current: Option<(Method, Option<FailureCause>)>,
     /// `None` when the replica has applied the entries that it had at its start.
     tracker: Option<Box<AbortTracker>>,
     failure: Option<Arc<Failure>>,
@@ -150,7 +149,7 @@ impl ApplyGuard {
     /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it yet.
     pub(super) fn is_skipped(&mut self, index: LogIndex) -> Result<bool, DatabaseError> {
         self.failures.skips.is_skipped(self.group, index.0).ok_or_else(|| {
-            self.current = Some((Method::Apply, Some(Failure::PROMISE)));
+            self.current = Some((Method::Apply, Some(FailureCause::Promise)));
             "it has promised to wait until the cluster has decided whether to skip the command".into()
         })
     }
@@ -162,7 +161,7 @@ impl ApplyGuard {
         call: impl FnOnce() -> Result<T, DatabaseError>,
     ) -> Result<T, DatabaseError> {
         if self.tracker.as_mut().is_some_and(|tracker| !tracker.begin(Call { index: self.index, method })) {
-            self.current = Some((method, Some(Failure::ABORT)));
+            self.current = Some((method, Some(FailureCause::Abort)));
             return Err("the process has ended during this call several times".into());
         }
         // The metadata are no state of the user. If they fail, the server stops.
@@ -198,16 +197,16 @@ impl ApplyGuard {
         let Some((method, refusal)) = self.current.take() else { return false };
         let (cause, message) = match failed {
             Ok(error) => match error.downcast_ref::<UnknownCommand>() {
-                Some(unknown) => (Failure::UNKNOWN_COMMAND, unknown.reason().to_string()),
-                None => (refusal.unwrap_or(Failure::ERROR), error.to_string()),
+                Some(unknown) => (FailureCause::UnknownCommand, unknown.reason().to_string()),
+                None => (refusal.unwrap_or(FailureCause::Error), error.to_string()),
             },
-            Err(payload) => (Failure::PANIC, panic_message(&**payload).to_owned()),
+            Err(payload) => (FailureCause::Panic, panic_message(&**payload).to_owned()),
         };
         let failure = Failure {
             group: self.name.clone(),
             index: self.index,
-            method: method.name().to_owned(),
-            cause: cause.to_owned(),
+            method,
+            cause,
             message: shorten(message),
             command: (method == Method::Apply).then(show_command).map(shorten),
         };

@@ -18,16 +18,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    digests::Digests,
-    failure::{ApplyGuard, Method},
-    state_type::StateType,
-    versions::Versions,
-    watchers::Watchers,
+    digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
 };
 use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotWriter, Term},
     group::GroupId,
-    runtime::{Check, Failure, LogClock, Machine, MachineStatus, StopReason},
+    runtime::{Check, Failure, LogClock, Machine, MachineStatus, Method, StopReason},
     sessions::{
         FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SnapshotHeader,
         StoredSessions, SystemCommand, SystemState, stamp,
@@ -64,10 +60,12 @@ pub(super) struct GroupState {
     pub(super) guard: ApplyGuard,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
-    /// Whether this batch has changed the user's state since its last digest.
+    /// Whether this batch may have changed the user's state since its last digest.
     pub(super) is_changed: bool,
-    /// The comparison that the current entry asks a digest for.
-    pub(super) comparison: Option<u64>,
+    /// The end of the log when the replica was started. The others have long forgotten their digests for these entries.
+    pub(super) last_at_start: LogIndex,
+    /// Whether the current entry asks for a digest.
+    pub(super) is_digest_due: bool,
 }
 
 /// What a state on disk has not committed or synced yet.
@@ -94,7 +92,7 @@ struct Record {
 
 impl ReplicaMachine {
     pub(super) fn new(mut state: GroupState) -> Self {
-        state.digests.on_changed(state.group);
+        state.digests.on_loaded(state.group);
         let journal = state.user.database().map(|_| Box::default());
         Self {
             sessions: SessionTable::new(),
@@ -117,6 +115,8 @@ impl ReplicaMachine {
                 return Ok(Some(SessionResponse::Refused(SessionRefusal::NotUnderstood)));
             }
         };
+        // Each entry lets time pass, whatever its command is.
+        self.state.is_changed = true;
         self.state.catch_up()?;
         let passed = Duration::from_millis(self.sessions.advance_time(timestamp));
         if !passed.is_zero() {
@@ -140,7 +140,7 @@ impl ReplicaMachine {
         }
         self.applied = entry.id;
         // A view of a state on disk shows only what is committed.
-        if (commits_each || self.state.comparison.is_some())
+        if (commits_each || self.state.is_digest_due)
             && let Some(instead) = self.commit()?
         {
             // The command has had no effect, but its index and its new reply must still be stored.
@@ -150,9 +150,9 @@ impl ReplicaMachine {
             self.commit()?;
             response = SessionResponse::Applied(instead);
         }
-        if let Some(id) = self.state.comparison.take() {
+        if mem::take(&mut self.state.is_digest_due) {
             let GroupState { group, user, state_type, digests, .. } = &self.state;
-            digests.begin((*group, id), index, &**user, *state_type);
+            digests.begin(*group, index, &**user, *state_type);
         }
         Ok(Some(response))
     }
@@ -236,10 +236,7 @@ impl GroupState {
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Result<Reply, DatabaseError> {
         match SystemCommand::decode(command)? {
             None if self.guard.is_skipped(index)? => return Ok(Reply::Skipped),
-            None => {
-                self.is_changed = true;
-                return self.guard.call(Method::Apply, || self.user.apply(command));
-            }
+            None => return self.guard.call(Method::Apply, || self.user.apply(command)),
             Some(SystemCommand::Skipped) => return Ok(Reply::Skipped),
             Some(SystemCommand::BeginEpoch(at_least)) => {
                 self.system.epoch = self.system.epoch.saturating_add(1).max(at_least);
@@ -249,9 +246,9 @@ impl GroupState {
                 self.versions.require(self.group, version).map_err(UnknownCommand::new)?;
                 self.system.version = self.system.version.max(version);
             }
-            Some(SystemCommand::Digest(id)) => {
-                self.comparison = Some(id).filter(|id| self.digests.is_expected(self.group, *id));
-                self.is_changed &= self.comparison.is_none();
+            Some(SystemCommand::Digest) => {
+                self.is_digest_due = index > self.last_at_start;
+                self.is_changed = !self.is_digest_due;
             }
         }
         self.catch_up()?;
@@ -278,7 +275,7 @@ impl GroupState {
 
     fn on_loaded(&mut self) {
         self.versions.activate(self.group, self.system.version);
-        self.digests.on_changed(self.group);
+        self.digests.on_loaded(self.group);
         // A state on disk does not store the epoch.
         if self.user.database().is_some() {
             self.user.begin_epoch(self.system.epoch);

@@ -64,7 +64,7 @@ pub(crate) struct MetadataCache {
     is_current: AtomicBool,
     /// An address is empty if another server has taken it. No other lock is taken while this one is held, because loggers look
     /// up addresses too.
-    book: Mutex<BTreeMap<u64, String>>,
+    book: Mutex<BTreeMap<NodeId, String>>,
     /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
     located: Mutex<BTreeSet<NodeId>>,
     /// `None` for a server that is alone and does not listen for others.
@@ -103,11 +103,11 @@ impl MetadataCache {
             metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
             changed: Mutex::default(),
             is_current: AtomicBool::new(false),
-            book: Mutex::new([(admission.node, address.to_owned())].into()),
+            book: Mutex::new([(admission.node(), address.to_owned())].into()),
             located: Mutex::default(),
             peers,
         };
-        admission.addresses.iter().for_each(|(node, address)| cache.set_address(NodeId(*node), address));
+        admission.addresses.iter().for_each(|(node, address)| cache.set_address(*node, address));
         cache
     }
 
@@ -157,12 +157,12 @@ impl MetadataCache {
             // reconciler locates the servers again.
             if has_moved && self.is_current() && (member.is_lost || !member.address.is_empty()) {
                 self.set_address(node, &member.address);
-            } else if has_moved && !self.book.lock().contains_key(&node.0) {
+            } else if has_moved && !self.book.lock().contains_key(&node) {
                 self.set_peer(node, &member.address);
             }
         }
         for node in members.removed().filter(|node| !before.was_removed(*node) && *node != self.own) {
-            self.book.lock().remove(&node.0);
+            self.book.lock().remove(&node);
             self.peers.iter().for_each(|peers| peers.refuse_peer(node));
         }
         self.peers.iter().for_each(|peers| predecessors.iter().for_each(|cluster| peers.supersede(*cluster)));
@@ -183,12 +183,12 @@ impl MetadataCache {
     /// Two servers cannot have the same address, and this one is certain of its own.
     fn set_address(&self, node: NodeId, address: &str) {
         let mut book = self.book.lock();
-        if node == self.own || book.get(&self.own.0).is_some_and(|own| own == address) {
-            book.entry(node.0).or_default();
+        if node == self.own || book.get(&self.own).is_some_and(|own| own == address) {
+            book.entry(node).or_default();
             return;
         }
         book.values_mut().filter(|other| *other == address).for_each(String::clear);
-        book.insert(node.0, address.to_owned());
+        book.insert(node, address.to_owned());
         drop(book);
         self.set_peer(node, address);
     }
@@ -213,8 +213,8 @@ impl MetadataCache {
         {
             // If both are equal, the table contains no news. But a server that has moved may have told the transport its
             // new address already, which must stay.
-            let is_taken = located.iter().any(|other| book.get(&other.0) == Some(&address));
-            if book.get(&node.0) != Some(&address) {
+            let is_taken = located.iter().any(|other| book.get(other) == Some(&address));
+            if book.get(&node) != Some(&address) {
                 self.set_address(node, if is_taken { "" } else { &address });
             }
         }
@@ -237,14 +237,14 @@ impl MetadataCache {
     }
 
     /// Returns the address book. Unlike the table, it is never older than the start of this server.
-    pub(crate) fn latest_addresses(&self) -> BTreeMap<u64, String> {
+    pub(crate) fn latest_addresses(&self) -> BTreeMap<NodeId, String> {
         self.book.lock().clone()
     }
 
     /// Returns the best address of the server on which this node runs. The node can belong to any group. The address is
     /// empty if none is known.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        let in_book = self.book.lock().get(&server_of(node).0).cloned();
+        let in_book = self.book.lock().get(&server_of(node)).cloned();
         in_book.or_else(|| self.read().members.get(server_of(node)).map(|member| member.address.clone()))
     }
 }
@@ -278,7 +278,7 @@ mod tests {
             |(address, store): (&str, u64)| InitialMember { address: address.into(), store, created_ms: 0 };
         let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
         let mut admission = Admission::of_initial_member(initial, 1);
-        admission.addresses.insert(2, stored.to_owned());
+        admission.addresses.insert(NodeId(2), stored.to_owned());
         let peers = Arc::new(Addresses::default());
         (MetadataCache::new(&admission, "a:1", Some(Arc::clone(&peers) as _)), peers)
     }
@@ -332,7 +332,10 @@ mod tests {
         move_second(&cache, "b:0");
         cache.mark_current();
         assert_eq!(peers.of_second(), "b:2");
-        assert_eq!(cache.latest_addresses(), [(1, "a:1".to_owned()), (2, "b:2".to_owned())].into());
+        assert_eq!(
+            cache.latest_addresses(),
+            [(NodeId(1), "a:1".to_owned()), (NodeId(2), "b:2".to_owned())].into()
+        );
         move_second(&cache, "b:3");
         assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
         cache.apply(MetadataCommand::Members(MemberChange::Forget(2)));
@@ -345,9 +348,9 @@ mod tests {
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {
         let (cache, _) = start("b:2");
-        assert_eq!(cache.latest_addresses()[&2], "b:2");
+        assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:2");
         move_second(&cache, "b:3");
         cache.mark_current();
-        assert_eq!(cache.latest_addresses()[&2], "b:3");
+        assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:3");
     }
 }

@@ -21,17 +21,15 @@ use crate::{
     },
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    protocol::Reason,
     runtime::{Node, Part, StartError, StopReason},
     state_machine::StateError,
     storage::OpenError,
-    typed::{DatabaseError, Place, State, UserState},
+    typed::{CallError, DatabaseError, Place, State, UserState},
 };
 
 /// One group on this server.
 pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
-    /// Empty for the main group.
     pub(crate) name: String,
     state_type: StateType,
     /// Locked while a replica starts or stops.
@@ -41,7 +39,7 @@ pub(crate) struct ReplicaSlot {
     /// The replica of the main group that was started last. It stays here after it has stopped, for the status of the server.
     latest: Mutex<Option<Arc<Replica>>>,
     /// Why this group refuses all requests on this server. Empty while it accepts them.
-    end: OnceLock<Reason>,
+    end: OnceLock<CallError>,
 }
 
 /// Starts and stops the nodes of one group.
@@ -114,8 +112,8 @@ impl ReplicaSlot {
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
-    pub(crate) fn ended(&self) -> Option<Reason> {
-        self.end.get().copied()
+    pub(crate) fn ended(&self) -> Option<CallError> {
+        self.end.get().cloned()
     }
 
     /// Returns the name of the state's type, unless that is `S`.
@@ -170,12 +168,6 @@ impl ReplicaSlot {
             (Some(transport), group) => transport.attach_group(group, spec.node, node.clone()),
             (None, _) => {}
         }
-        if self.group == GroupId::MAIN {
-            let metadata = Arc::downgrade(&context.metadata);
-            node.set_addresses(move || {
-                metadata.upgrade().map(|metadata| metadata.addresses()).unwrap_or_default()
-            });
-        }
         let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
         let (failures, read_threads) = (Arc::clone(&context.failures), Arc::clone(&context.read_threads));
         *self.replica.write() =
@@ -201,7 +193,7 @@ impl ReplicaSlot {
             return Ok(None);
         }
         let give_up = |reason| {
-            self.end.get_or_init(|| Reason::Stopped);
+            self.end.get_or_init(|| CallError::STOPPED);
             Err(reason)
         };
         if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, context, true) {
@@ -228,7 +220,7 @@ impl ReplicaSlot {
 
     /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
     pub(crate) fn begin_stop(&self) {
-        self.end.get_or_init(|| Reason::Stopped);
+        self.end.get_or_init(|| CallError::STOPPED);
         self.replica().iter().for_each(|replica| replica.node.begin_stop());
     }
 
@@ -237,7 +229,12 @@ impl ReplicaSlot {
     ///
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
-    pub(crate) fn end(&self, reason: Reason, context: &ServerContext, waits: bool) -> Result<(), StopReason> {
+    pub(crate) fn end(
+        &self,
+        reason: CallError,
+        context: &ServerContext,
+        waits: bool,
+    ) -> Result<(), StopReason> {
         self.end.get_or_init(|| reason);
         self.stop(&mut self.runner.lock(), context, waits)
     }
@@ -275,7 +272,8 @@ impl ReplicaSlot {
             versions: Arc::clone(&context.versions),
             digests: Arc::clone(&context.digests),
             is_changed: false,
-            comparison: None,
+            last_at_start: last,
+            is_digest_due: false,
         });
         let GroupConfig { mut raft, node: options } = runner.config.clone();
         if let Some(limits) = options.overrides.session_limits {

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     env::{Instant, net::Event},
-    health::{self, raise},
-    protocol::{self, NOTICE_ID, Reason, RepairRequest, Request, Response},
+    health::event,
+    protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
     transport::tcp::{
         ClientConnection, Codec, Role, Socket,
         frame::{self, FrameError, Kind},
@@ -302,14 +302,14 @@ impl Connection {
     fn serve(&mut self, request: Request, shared: &Shared) -> Serving {
         self.follows_members |= matches!(request, Request::Group { .. });
         if let Some(refusal) = request.refusal_for(self.role) {
-            if let Response::Refused { reason: Reason::Forbidden { needs }, .. } = refusal {
+            if let Response::Forbidden(needs) = refusal {
                 self.report_forbidden(needs, shared);
             }
             return Serving::Ready(refusal);
         }
-        if let Request::Backup | Request::Repair(RepairRequest::State { .. }) = request {
+        if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);
-        } else if let Request::Export(_) = request {
+        } else if let Request::Peer(PeerRequest::Export(_)) = request {
             // A server that takes a backup begins its downloads at the same time, and reads them one after the other.
             self.download_timeout = Some(Duration::MAX);
         }
@@ -319,9 +319,9 @@ impl Connection {
     fn report_forbidden(&self, needs: Role, shared: &Shared) {
         shared.control.forbidden.fetch_add(1, Ordering::Relaxed);
         let caller = self.socket.peer_addr().map_or_else(|_| "a caller".to_owned(), |from| from.to_string());
-        raise!(
+        event!(
             shared.conditions,
-            health::Kind::RequestForbidden,
+            "request_forbidden",
             "refused a request of {caller}, which has the role `{}` and needs `{}`: check which program this is, and its \
              secret or certificate",
             self.role.name(),

@@ -16,8 +16,8 @@ use crate::{
         channel::{Receiver, Sender, bounded},
         thread,
     },
-    protocol::{Reason, Response},
-    runtime::{Completion, Outcome},
+    protocol::Response,
+    runtime::{Completion, Outcome, RefusalReason},
     task::BoxFuture,
 };
 
@@ -50,7 +50,7 @@ impl Downloads {
     ) -> Serving {
         let (running, (wants, wanted)) = (Arc::clone(&self.0), bounded(1));
         if Arc::strong_count(&running) > DOWNLOADS_MAX + 1 {
-            return Serving::Ready(Response::refused(Reason::Busy));
+            return Serving::Ready(Response::refused(RefusalReason::Busy));
         }
         let run = move || {
             let mut output = ChunkWriter { chunk: Vec::new(), max_bytes: max_bytes.min(CHUNK_BYTES), wanted };
@@ -151,7 +151,7 @@ mod tests {
             downloads.begin(1, move |output| output.write_all(b"abc").inspect_err(|_| ends.send(()).unwrap()))
         };
         let waiting = [(); DOWNLOADS_MAX].map(|()| begin());
-        assert_eq!(responses(begin()), [Response::refused(Reason::Busy)]);
+        assert_eq!(responses(begin()), [Response::refused(RefusalReason::Busy)]);
         drop((waiting, ends));
         assert_eq!(ended.iter().count(), DOWNLOADS_MAX);
     }

@@ -17,18 +17,15 @@ use super::{
     admission::{Permit, RequestKind, Throttle},
     requests::Serving,
 };
-use crate::consensus::LogIndex;
 use crate::{
     client::Forwarder,
     cluster::Cluster,
-    consensus::NodeId,
+    consensus::LogIndex,
     env::Instant,
     group::GroupId,
-    protocol::{
-        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reason, Reply, Response, reply_size, to_json,
-    },
+    protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, reply_size},
     replica::{NextChange, ReadFailure, ReadOptions, Replica},
-    runtime::{Completion, Consistency, Outcome, Ticket},
+    runtime::{Completion, Consistency, Outcome, RefusalReason, Ticket},
     sessions::SessionResponse,
     task::{timeout, until},
     typed::EncodingError,
@@ -85,7 +82,7 @@ pub(super) fn serve(
                 None => Serving::Ready(cluster.no_replica(group)),
             }
         }
-        (_, None) => Serving::Ready(cluster.no_replica(group)),
+
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
             let service = service(replica);
             Serving::queued((group, RequestKind::Command), commands.len(), |permit| {
@@ -99,13 +96,6 @@ pub(super) fn serve(
                 is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT),
             );
             PendingRead { service: service(replica), reads, options, watch_end }.queue()
-        }
-        (GroupRequest::TransferLeader { to }, Some(replica)) => {
-            let cluster = Arc::clone(cluster);
-            Serving::later(async move { cluster.transfer_from(replica, NodeId(to)).await })
-        }
-        (GroupRequest::Report, Some(replica)) => {
-            Serving::Ready(Response::Report(to_json(&cluster.replica_report(&replica))))
         }
     }
 }
@@ -178,7 +168,7 @@ impl PendingRead {
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
             Some(refused) => return Serving::Ready(cluster.response_of(refused, |_| Response::Unknown)),
-            None => return Serving::Ready(Response::refused(Reason::ReadTimeout)),
+            None => return Serving::Ready(Response::refused(RefusalReason::ReadTimeout)),
         };
         // The state was current enough, and it never goes back.
         self.options.consistency = Consistency::Local;
@@ -328,5 +318,5 @@ fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
 
 fn busy(permit: &Permit) -> Response {
     permit.control.count(Throttle::Refused);
-    Response::refused(Reason::Busy)
+    Response::refused(RefusalReason::Busy)
 }

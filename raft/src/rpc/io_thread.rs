@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
-    health::{Kind, raise},
+    health::event,
     runtime::{Completion, Outcome, Ticket, panic_message},
     transport::tcp::{ClientConnection, Role},
 };
@@ -189,7 +189,7 @@ impl IoThread {
     }
 
     fn warn_of_lost_client(&self, why: &dyn fmt::Display) {
-        raise!(self.shared.conditions, Kind::ClientRefused, "closed the connection of a new client: {why}");
+        event!(self.shared.conditions, "client_refused", "closed the connection of a new client: {why}");
     }
 
     /// Serves a connection as far as possible without blocking. Returns whether there is more to do immediately.
@@ -273,9 +273,9 @@ impl IoThread {
         self.shared.control.sweep();
         let lacks_memory = self.reclaim(now);
         if lacks_memory || self.connections.values().any(|connection| connection.requests.is_overloaded()) {
-            raise!(
-                self.shared.conditions,
-                Kind::ClientsThrottled,
+            event!(
+                self.shared.conditions.after(Duration::from_secs(5)),
+                "clients_throttled",
                 "clients ask for more than this server can do, so their requests wait or are refused: have them send less and \
                  read their replies, or spread the load over more groups"
             );

@@ -22,7 +22,6 @@ mod connection;
 mod downloads;
 mod group_service;
 mod io_thread;
-mod operations;
 
 mod requests;
 mod service;

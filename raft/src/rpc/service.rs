@@ -3,35 +3,26 @@
 use std::{
     io::{self, Write},
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use super::{
     admission::RequestKind,
     downloads::Downloads,
     group_service::{self, HEAD_BYTES},
-    operations::RemoteOperations,
     requests::{Service, Serving},
 };
 use crate::{
+    admin::LocalServer as _,
     client::{ConnectionPool, Forwarder},
     cluster::{Cluster, RepairSource, serve_locate},
     consensus::StorageError,
-    env,
     group::GroupId,
     health::Kind,
-    protocol::{BootstrapState, Reason, RepairRequest, Request, Response, to_json},
+    protocol::{AdminRequest, PeerRequest, Request, Response},
     replica::ServerContext,
     runtime::{Completion, Outcome},
-    task::timeout,
     util::blocking_pool::BlockingPool,
 };
-
-/// The maximum number of groups in one response, which then has a few hundred kilobytes.
-const GROUPS_MAX: usize = 1_000;
-
-/// How long a lookup waits until the leader has confirmed that the metadata are current.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves the requests of clients and of other servers.
 pub(crate) struct RpcService {
@@ -39,7 +30,7 @@ pub(crate) struct RpcService {
     /// Empty until the metadata and the main group run.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
     forwarder: Arc<Forwarder>,
-    operations: RemoteOperations,
+
     downloads: Downloads,
     /// Uses the disk, because the threads of the connections must not block.
     disk_thread: Arc<BlockingPool>,
@@ -57,59 +48,59 @@ impl Service for RpcService {
     }
 
     fn serve(&self, request: Request) -> Serving {
-        let Some(cluster) = self.cluster.get() else { return self.serve_before_start(request) };
-        let shared = Arc::clone(cluster);
-        Serving::Ready(match request {
-            Request::Group { group, request } => {
-                return group_service::serve(cluster, group, request, Some(&self.forwarder), self.max_bytes);
+        let (cluster, max_bytes) = (self.cluster.get().cloned(), self.max_bytes);
+        // The log is taken only on the thread that reads it, because its last user closes it.
+        let source =
+            || RepairSource { context: Arc::clone(&self.context), cluster: self.cluster.get().cloned() };
+        match (request, cluster) {
+            // A server that has not started may be waiting for its repair, and the others may need its data for theirs.
+            (Request::Peer(PeerRequest::Locate { server, address }), _) => {
+                Serving::Ready(serve_locate(&self.context, server, &address))
             }
-            Request::Forwarded { group, request } => {
-                return group_service::serve(cluster, group, request, None, self.max_bytes);
+            (Request::Peer(PeerRequest::Summaries(groups)), _) => {
+                let source = source();
+                self.on_disk_thread(move || source.summaries(&groups))
             }
-            Request::FindGroup { name, must_exist } => {
-                let lookup = find_group(shared, name, must_exist);
-                return Serving::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
-                    Serving::Ready(lookup.await)
-                });
+            (Request::Peer(PeerRequest::Entries { group, first, last }), _) => {
+                let source = source();
+                self.on_disk_thread(move || {
+                    source.entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))
+                })
             }
-            Request::FindServer(server) => return Serving::later(find_server(shared, server)),
-            Request::Report => Response::Report(to_json(&cluster.report())),
-            Request::ListGroups { after } => Response::Report(to_json(&cluster.overview(after, GROUPS_MAX))),
-            Request::LedGroups => Response::LedGroups(cluster.led_groups()),
-            Request::Admin { id, request } => self.operations.follow(cluster, id, request),
-            Request::Backup => {
-                return self
-                    .download(move |output| shared.write_backup(output).map(drop).map_err(io::Error::other));
+            (Request::Peer(PeerRequest::State { group, at_least, is_chosen }), _) => {
+                let source = source();
+                self.download(move |output| source.write_state(group, at_least, is_chosen, output))
             }
-            Request::CanExport(groups) => {
-                return Serving::later(
-                    async move { Response::Obstacles(shared.export_obstacles(&groups).await) },
-                );
+            (Request::Admin(AdminRequest::ServerStatus), None) => {
+                let damage =
+                    self.context.conditions.list().into_iter().find(|it| it.kind == Kind::DataDamaged);
+                Serving::Ready(Response::InProgress(
+                    damage.map_or("it is still starting".to_owned(), |it| it.message),
+                ))
             }
-            Request::Pause { millis } => {
-                let time = Duration::from_millis(millis.into());
-                return Serving::later(async move { Response::Committed(shared.pause_replicas(time).await) });
+            (_, None) => Serving::Ready(Response::NoReplica),
+            (Request::Group { group, request }, Some(cluster)) => {
+                group_service::serve(&cluster, group, request, Some(&self.forwarder), max_bytes)
             }
-            Request::Export(groups) => {
-                return self.download(move |output| shared.write_exports(&groups, output));
+            (Request::Peer(PeerRequest::Forwarded { group, request }), Some(cluster)) => {
+                group_service::serve(&cluster, group, request, None, max_bytes)
             }
-            Request::Digest { group, server, id, request } => {
-                Response::Digest(cluster.serve_digest(group, server, id, request))
+            (Request::Admin(AdminRequest::Backup), Some(cluster)) => {
+                self.download(move |output| cluster.write_backup(output).map(drop).map_err(io::Error::other))
             }
-            Request::Bootstrap { .. } => {
-                let state = BootstrapState::Created(cluster.context.initial_members.clone());
-                Response::Bootstrap { state, clock_ms: env::unix_millis() }
+            (Request::Peer(PeerRequest::Export(groups)), Some(cluster)) => {
+                self.download(move |output| cluster.write_exports(&groups, output))
             }
-            Request::Join { new_member, clock_ms } => {
-                return Serving::later(async move { shared.serve_join(new_member, clock_ms).await });
+            (Request::Peer(PeerRequest::PromiseSkip { group, index, round }), Some(cluster)) => {
+                self.on_disk_thread(move || Ok(cluster.promise_skip(group, index, round)))
             }
-            Request::Versions(groups) => Response::Versions(cluster.context.versions.support(&groups)),
-            Request::PromiseSkip { group, index, round } => {
-                return self.on_disk_thread(move || Ok(shared.promise_skip(group, index, round)));
+            (request @ Request::FindGroup { .. }, Some(cluster)) => {
+                Serving::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
+                    Serving::Ready(cluster.serve(request).await)
+                })
             }
-            Request::Repair(request) => return self.serve_repair(request),
-            Request::Locate { server, address } => serve_locate(&self.context, server, &address),
-        })
+            (request, Some(cluster)) => Serving::later(cluster.serve(request)),
+        }
     }
 }
 
@@ -119,46 +110,10 @@ impl RpcService {
             context: Arc::clone(context),
             cluster: OnceLock::new(),
             forwarder: Arc::new(Forwarder::new(&pool.for_forwarding())),
-            operations: RemoteOperations::default(),
+
             downloads: Downloads::default(),
             disk_thread: BlockingPool::new("quorate-repair-source".to_owned(), 1),
             max_bytes,
-        }
-    }
-
-    /// The server may be waiting for its repair, and the others may need its data for theirs.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests need a running server")]
-    fn serve_before_start(&self, request: Request) -> Serving {
-        Serving::Ready(match request {
-            Request::Repair(request) => return self.serve_repair(request),
-            Request::Locate { server, address } => serve_locate(&self.context, server, &address),
-            Request::Report => {
-                let damage =
-                    self.context.conditions.list().into_iter().find(|it| it.name == Kind::DataDamaged.name());
-                Response::InProgress(damage.unwrap_or_default().message)
-            }
-            _ => Response::refused(Reason::NoReplica),
-        })
-    }
-
-    fn serve_repair(&self, request: RepairRequest) -> Serving {
-        let Some(resources) = self.context.resources() else {
-            return Serving::Ready(Response::refused(Reason::Stopped));
-        };
-        let source = RepairSource {
-            server: self.context.server,
-            log: resources.log,
-            cluster: self.cluster.get().cloned(),
-        };
-        match request {
-            RepairRequest::Summaries(groups) => self.on_disk_thread(move || source.summaries(&groups)),
-            RepairRequest::Entries { group, first, last } => {
-                let max_bytes = self.max_bytes.saturating_sub(HEAD_BYTES);
-                self.on_disk_thread(move || source.entries(group, first, last, max_bytes))
-            }
-            RepairRequest::State { group, at_least, is_chosen } => {
-                self.download(move |output| source.write_state(group, at_least, is_chosen, output))
-            }
         }
     }
 
@@ -181,26 +136,4 @@ impl RpcService {
             ticket.await.applied().unwrap_or(Response::Unknown)
         })
     }
-}
-
-/// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if they
-/// have no leader, so that the other groups stay available then.
-async fn find_group(cluster: Arc<Cluster>, name: String, must_exist: bool) -> Response {
-    let is_current = timeout(LOOKUP_TIMEOUT, cluster.refresh()).await == Some(true);
-    match cluster.group_named(&name) {
-        _ if must_exist && !is_current => Response::refused(Reason::NoLeader),
-        Some(group) if cluster.context.metadata.is_current() => Response::Group(group),
-        Some(_) => Response::refused(Reason::NoLeader),
-        None if must_exist => Response::Failed(format!("there is no group {name}")),
-        None => Response::NoGroup,
-    }
-}
-
-async fn find_server(cluster: Arc<Cluster>, server: String) -> Response {
-    // The caller must not wait here for a leader, because another server may know one.
-    let has_leader = cluster.metadata_replica.node.status().core.leader.is_some();
-    if !has_leader || timeout(LOOKUP_TIMEOUT, cluster.refresh()).await != Some(true) {
-        return Response::refused(Reason::NoLeader);
-    }
-    cluster.server_named(&server).map_or_else(|error| Response::Failed(error.to_string()), Response::Server)
 }

@@ -88,6 +88,9 @@ pub use self::{
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
         ticket::{StillPending, Ticket},
     },
-    status::{Counters, MemberReport, NodeStatus, failure::Failure},
+    status::{
+        Counters, MemberStatus, NodeStatus, ReplicaRole,
+        failure::{Failure, FailureCause, Method},
+    },
 };
-pub use crate::health::{Condition, Severity};
+pub use crate::health::{Condition, ConditionKind, Severity};

@@ -32,7 +32,7 @@ use super::{
 use crate::{
     consensus::StateRole,
     env::Instant,
-    health::{Kind, raise},
+    health::event,
     transport::Transport,
     util::{
         blocking_pool::{BlockingPool, TaskHandle},
@@ -232,9 +232,9 @@ impl RunningNode {
         let (took, heartbeat) =
             (took.as_millis(), context.options.tick.as_millis() * u128::from(context.heartbeat_ticks));
         if took > heartbeat {
-            raise!(
+            event!(
                 context.conditions,
-                Kind::SlowLoop,
+                "slow_loop",
                 "one iteration of the main loop took {took} ms, and a heartbeat is due every {heartbeat} ms, so other nodes may \
                  elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
             );

@@ -1,7 +1,6 @@
 //! The data that a node shares with its handles.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -42,11 +41,7 @@ pub(crate) struct Shared {
     pub(super) metrics: Arc<NodeMetrics>,
     /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
     pub(super) metric_sources: OnceLock<Arc<AddedSources>>,
-    /// Returns the current addresses of the members, if this process knows them.
-    pub(super) addresses: OnceLock<Addresses>,
 }
-
-type Addresses = Box<dyn Fn() -> BTreeMap<NodeId, String> + Send + Sync>;
 
 /// Limits the number of events of one kind that wait for a node.
 pub(super) struct QueueLimit {
@@ -99,7 +94,6 @@ impl Shared {
             wants_guard: AtomicBool::new(false),
             metrics,
             metric_sources: OnceLock::new(),
-            addresses: OnceLock::new(),
         }
     }
 
@@ -132,8 +126,9 @@ impl Shared {
     pub(crate) fn publish(&self, status: NodeStatus) {
         let mut published = self.status.lock();
         let is_news = status.is_news_after(&published);
-        *published = status;
-        drop(published);
+        let before = std::mem::replace(&mut *published, status);
+        // The old status may close the file of a snapshot, which must not hold the lock.
+        drop((published, before));
         if is_news {
             self.notifier.tell();
         }
@@ -170,7 +165,7 @@ impl Shared {
         }
         status.counters.messages_dropped = self.messages.rejected.load(Ordering::Relaxed);
         status.counters.requests_refused += self.requests.rejected.load(Ordering::Relaxed);
-        status.addresses = self.addresses.get().map(|addresses| addresses()).unwrap_or_default();
+
         status
     }
 

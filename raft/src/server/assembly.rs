@@ -4,9 +4,9 @@ use std::{io, sync::Arc, time::Duration};
 
 use slog::warn;
 
-use super::{Server, builder::Settings, log_addresses::LogAddresses};
+use super::{Server, builder::Settings};
 use crate::{
-    client::{ClusterPin, ConnectionPool, Group, Operations},
+    client::{ClusterPin, ConnectionPool, Group},
     cluster::{Cluster, EventLog, ReconcilerThread, RepairThread, WatchdogThreads},
     data_dir::DataDir,
     env::{
@@ -14,7 +14,7 @@ use crate::{
         sync::{Mutex, RwLock},
     },
     error::ServerError,
-    group::GroupId,
+    group::{GroupId, MAIN_NAME},
     health::Conditions,
     logging,
     metadata::Admission,
@@ -104,13 +104,13 @@ impl Admitted {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let context = Arc::new(self.open_context()?);
-        let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, "", self.main_config(), state));
+        let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, MAIN_NAME, self.main_config(), state));
         let mut unfinished = UnfinishedStart(Some(&context));
         let threads = self.run(&context, &slot)?;
         unfinished.0 = None;
         let cluster = Arc::clone(&threads.cluster);
-        let main = Group::local(slot, &cluster.pool, Operations(Arc::clone(&cluster) as _));
-        Ok(Server { main, cluster, threads: Mutex::new(threads) })
+        let main = Group::local(slot, &cluster.pool);
+        Ok(Server { main, cluster, threads: Arc::new(Mutex::new(threads)) })
     }
 
     fn main_config(&self) -> GroupConfig {
@@ -119,8 +119,7 @@ impl Admitted {
 
     /// Opens what all replicas share: the log, the network and the threads.
     fn open_context(&mut self) -> Result<ServerContext, ServerError> {
-        let addresses = LogAddresses::default();
-        let logger = addresses.logger(self.settings.logger.clone());
+        let logger = self.settings.logger.clone();
         let conditions = Conditions::new(logger.clone());
         let (path, options) = (self.directory.join("log"), self.settings.config.disk.clone());
         let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
@@ -134,7 +133,6 @@ impl Admitted {
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
         let metadata = Arc::new(MetadataCache::new(&self.admission, &self.address, peers));
 
-        addresses.set_source(&metadata);
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let failures = Arc::new(Failures::open(&self.directory, &logger)?);
         failures.skips.learn(GroupId::MAIN, 0, &self.admission.skipped);
@@ -276,7 +274,7 @@ impl Admitted {
 
     /// Returns the connections of this server to the others, whose addresses it always takes from the latest metadata.
     fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
-        let (metadata, own) = (Arc::clone(&context.metadata), context.server.0);
+        let (metadata, own) = (Arc::clone(&context.metadata), context.server);
         let others = move || {
             let addresses = metadata.latest_addresses().into_iter();
             addresses.filter(|(node, _)| *node != own).map(|(_, address)| address).collect()

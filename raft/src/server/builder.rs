@@ -37,7 +37,7 @@ pub(super) struct Settings {
     pub(super) directory: PathBuf,
     pub(super) listen: Option<String>,
     pub(super) advertise: Option<String>,
-    pub(super) secret: Option<Result<Secret, SecretError>>,
+
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
     pub(super) is_learner: bool,
@@ -155,7 +155,7 @@ impl<R: State> ServerBuilder<R> {
             directory: crate::env::fs::absolute(directory),
             listen: None,
             advertise: None,
-            secret: None,
+
             mode: BootstrapMode::Alone,
             takes_over: false,
             is_learner: false,
@@ -190,14 +190,16 @@ impl<R: State> ServerBuilder<R> {
     /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See [`Secret`]
     /// for how to create it, and those of admins and clients. The server reads the file again every second, so that you
     /// can [change the secret](crate::guide::security#change-the-secret) without a restart.
-    pub fn secret_file(mut self, path: impl AsRef<Path>) -> Self {
-        self.settings.secret = Some(Secret::from_file(path));
-        self
+    ///
+    /// # Errors
+    /// [`SecretError`] if the file cannot be read, or does not contain a secret.
+    pub fn secret_file(self, path: impl AsRef<Path>) -> Result<Self, SecretError> {
+        Ok(self.secret(Secret::from_file(path)?))
     }
 
     /// Like [`secret_file`](Self::secret_file), for a secret that is not in a file.
     pub fn secret(mut self, secret: Secret) -> Self {
-        self.settings.secret = Some(Ok(secret));
+        self.settings.config.tcp.secret = Some(secret);
         self
     }
 
@@ -249,7 +251,7 @@ impl<R: State> ServerBuilder<R> {
     /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///
     /// This has an effect only when the server is started for the first time. From then on the cluster stores its role,
-    /// which [`promote`](Server::promote) and [`demote`](Server::demote) change. A server that takes over from another
+    /// which [`promote`](crate::Admin::promote) and [`demote`](crate::Admin::demote) change. A server that takes over from another
     /// one gets the role of that one.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;

@@ -3,7 +3,7 @@
 use std::{any::type_name, sync::Arc, time::Duration};
 
 use crate::{
-    client::{Group, Operations},
+    client::Group,
     cluster::Cluster,
     error::ServerError,
     group::GroupId,
@@ -107,7 +107,7 @@ impl GroupBuilder {
         let groups = self.cluster.find_or_create(&self.names, &self.on, type_name::<R>(), self.timeout)?;
         let open = |(name, group): (&String, GroupId)| {
             let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;
-            Ok(Group::local(slot, &self.cluster.pool, Operations(Arc::clone(&self.cluster) as _)))
+            Ok(Group::local(slot, &self.cluster.pool))
         };
         self.names.iter().zip(groups).map(open).collect()
     }

@@ -76,7 +76,7 @@ mod dashboard;
 #[cfg(test)]
 pub(crate) mod format_tests;
 mod group_builder;
-mod log_addresses;
+
 mod repair;
 mod startup;
 
@@ -88,35 +88,29 @@ pub use self::{
     group_builder::GroupBuilder,
 };
 use crate::{
-    client::{Group, GroupLeadership, Operation, Operations, refused, spawn_operation},
+    admin::{Admin, GroupStatus, ServerStatus},
+    client::Group,
     cluster::Cluster,
     consensus::NodeId,
     env::{Signals, sync::Mutex, thread},
     group::GroupId,
     logging,
     metrics::Metrics,
-    runtime::{NodeStatus, StatusChanges, StopReason, ThreadRole},
+    runtime::{StopReason, ThreadRole},
     typed::State,
 };
-pub use crate::{
-    data_dir::RestoredClusterError,
-    error::ServerError,
-    protocol::{
-        Comparison, DiskReport, EventReport, GroupOverview, GroupsReport, QuorumReport, ReplicaReport,
-        ServerLoad, ServerReport,
-    },
-    replica::GroupConfig,
-};
+pub use crate::{error::ServerError, replica::GroupConfig};
 
 const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the end of a server";
 
-/// A running server with a replicated state: see [the module](self). Dropping it [stops](Self::stop) the server.
+/// A running server with a replicated state: see [the module](self). Clones refer to the same server, and dropping the last
+/// of them [stops](Self::stop) it.
 ///
 /// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
 pub struct Server<R> {
     main: Group<R>,
     pub(crate) cluster: Arc<Cluster>,
-    threads: Mutex<Threads>,
+    threads: Arc<Mutex<Threads>>,
 }
 
 impl<R: State> Server<R> {
@@ -126,36 +120,22 @@ impl<R: State> Server<R> {
         ServerBuilder::new(directory.as_ref())
     }
 
-    /// Returns the id of the cluster, which you can [give to its clients](crate::client::ConnectionBuilder::cluster_id).
+    /// Returns the id of the cluster, which you can [give to its clients](crate::client::ClientBuilder::cluster_id).
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.cluster.context.initial_members.cluster()
     }
 
-    /// Like [`Group::with_timeout`], but returns the server itself, which stops when it is dropped.
+    /// Like [`Group::with_timeout`], but returns a clone of the server.
     #[must_use]
-    pub fn with_timeout(self, timeout: Duration) -> Self {
-        Self { main: self.main.with_timeout(timeout), ..self }
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { main: self.main.with_timeout(timeout), ..self.clone() }
     }
 
-    /// Returns an iterator that tells when this server becomes the leader, and when it steps down. Use it for work that
-    /// only one server may do at a time. See [`LeadershipChanges`](crate::runtime::leadership::LeadershipChanges) and the example `workers`.
-    ///
-    /// ```no_run
-    /// # use quorate::{LeadershipChange, Replicated, Server};
-    /// # fn example<R: Replicated>(server: &Server<R>, send_next_mail: impl Fn(quorate::FencingToken)) {
-    /// for change in server.leadership() {
-    ///     if let LeadershipChange::Started(guard) = change {
-    ///         while guard.is_held() {
-    ///             send_next_mail(guard.token()); // one short step
-    ///         }
-    ///     }
-    /// }
-    /// # }
-    /// ```
+    /// Returns an [`Admin`] with the timeout of this handle. This server executes its operations.
     #[must_use]
-    pub fn leadership(&self) -> GroupLeadership {
-        self.main.leadership()
+    pub fn admin(&self) -> Admin {
+        self.cluster.admin(self.main.timeout)
     }
 
     /// Returns a builder for a **group**: another replicated state on the same servers, with its own leader.
@@ -183,84 +163,6 @@ impl<R: State> Server<R> {
         GroupBuilder::new(&self.cluster, name.into())
     }
 
-    /// Removes a group from all servers, **and deletes its state**. A server that is down deletes its replica when it
-    /// is running again.
-    pub fn remove_group(&self, name: impl Into<String>) -> Operation {
-        self.operations().remove_group(name.into())
-    }
-
-    /// Makes a [read replica](crate::guide::read_replicas) a voter. `server` is its address or its id (`n3`).
-    ///
-    /// Each group gives the server its vote when that replica has caught up. The operation is refused if the server is not
-    /// [healthy](crate::guide::health#operations). [`demote`](Self::demote) cancels it.
-    ///
-    /// The operation has finished when the server votes on the metadata, in the main group, and in every
-    /// [group](Self::group) that gets a replica there. So its program must start those groups. For a server that
-    /// [joins](ServerBuilder::join) as a voter, the operation only waits for that.
-    ///
-    /// This and the operations below work on any server of the cluster.
-    pub fn promote(&self, server: impl Into<String>) -> Operation {
-        self.operations().promote(server.into())
-    }
-
-    /// Makes a voter a [read replica](crate::guide::read_replicas), even if it is the leader. `server` is its address or
-    /// its id (`n3`). When the operation has finished, the server has no vote in any group.
-    ///
-    /// The operation is refused for the last voter, and whenever [`remove`](Self::remove) would be.
-    pub fn demote(&self, server: impl Into<String>) -> Operation {
-        self.operations().demote(server.into())
-    }
-
-    /// Removes a server from the cluster. `server` is its address or its id (`n3`). When the operation has finished,
-    /// you can switch the server off.
-    ///
-    /// The operation is refused if the cluster or one of its groups would not have a
-    /// [healthy](crate::guide::health#operations) majority without this server, or if one of its replicas could move only to a
-    /// server that is not healthy.
-    pub fn remove(&self, server: impl Into<String>) -> Operation {
-        self.operations().remove(server.into())
-    }
-
-    /// Lets the server `new` take the place of `old`, and removes `old`. Each is given by its address or its id (`n3`).
-    /// Start the new server with [`join`](ServerBuilder::join) and [`learner`](ServerBuilder::learner) first. If `old` is a
-    /// voter, the new server is promoted, so it must be healthy.
-    ///
-    /// The old server stays until the new one has received all its replicas, except those of groups that have
-    /// [failed](crate::guide::failures). If the join is cancelled before that, the operation fails, and the old server
-    /// remains a member.
-    pub fn replace(&self, old: impl Into<String>, new: impl Into<String>) -> Operation {
-        self.operations().replace(old.into(), new.into())
-    }
-
-    /// Transfers the leadership of groups until all servers lead about the same number. Only a server with a replica of
-    /// a group can lead it.
-    ///
-    /// When a server fails, the others take over the leadership of its groups, and keep it when the server is back.
-    /// Call this to distribute it evenly again.
-    pub fn balance_leaders(&self) -> Operation {
-        self.operations().balance_leaders()
-    }
-
-    fn operations(&self) -> Operations {
-        Operations(Arc::clone(&self.cluster) as _)
-    }
-
-    /// Writes the state of the whole cluster into one file, from which you can [start a new cluster](crate::backup).
-    /// The cluster continues to work meanwhile.
-    ///
-    /// The backup shows the server's own state and all [groups](Self::group) as they were at one instant after this call.
-    /// For that, commands wait for a moment. It can be taken on any server. The file gets its final name only when all of
-    /// it is durable. Links are followed, and a pipe or a device is written to.
-    /// If some groups cannot be saved, the others are, and the operation fails with their names: see [the
-    /// guide](crate::guide::recovery#take-a-backup-every-night).
-    pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
-        let (cluster, path) = (Arc::clone(&self.cluster), crate::env::fs::absolute(path));
-        spawn_operation(move |obstacle| {
-            obstacle.set("the backup is being written, for which each group must have a leader");
-            cluster.save_backup(&path).or_else(|error| refused(error.to_string()))
-        })
-    }
-
     /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server that has moved
     /// is listed with its new address when the cluster has committed that. The address is empty if another server has
     /// taken it.
@@ -269,48 +171,26 @@ impl<R: State> Server<R> {
         self.cluster.context.metadata.listed_addresses().into_iter().collect()
     }
 
-    /// Returns the [groups](Self::group) of the cluster in the order in which they were created. Does not wait.
+    /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as this server knows
+    /// them. Does not wait.
     #[must_use]
-    pub fn groups(&self) -> Vec<GroupOverview> {
-        self.cluster.overview(GroupId::MAIN, usize::MAX)
+    pub fn groups(&self) -> Vec<GroupStatus> {
+        self.cluster.group_statuses(GroupId::MAIN, usize::MAX)
     }
 
-    /// Returns the load of each server of the cluster. This asks all of them, which takes a few seconds if one does not
-    /// answer.
-    ///
-    /// With this and [`Group::move_replica`], a program can move groups from busy servers to others.
-    /// The library does not do this automatically.
-    #[must_use]
-    pub fn loads(&self) -> Vec<ServerLoad> {
-        self.cluster.loads()
-    }
-
-    /// Returns the latest status of the server, which is that of its main group. It prints as a table of the cluster's
-    /// members, followed by its conditions: see [`NodeStatus`].
-    #[must_use]
-    pub fn status(&self) -> NodeStatus {
-        self.cluster.status()
-    }
-
-    /// Returns an iterator over the server's status. It returns a new status whenever something important changes: see
-    /// [`StatusChanges`].
-    #[must_use]
-    pub fn status_changes(&self) -> StatusChanges {
-        let cluster = Arc::clone(&self.cluster);
-        StatusChanges::of_server(move || (cluster.status(), cluster.main_replica().node.status_changes()))
-    }
-
-    /// Returns a report on the server: its role, the other members, the disk, and its [conditions](crate::guide::health).
+    /// Returns the status of this server: its role, the other members, the disk, and its [conditions](crate::guide::health).
     /// Does not wait, even if the disk or a state machine hangs.
     #[must_use]
-    pub fn report(&self) -> ServerReport {
-        self.cluster.report()
+    pub fn server_status(&self) -> ServerStatus {
+        self.cluster.server_status()
     }
 
-    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them asks the other servers for
-    /// their reports, and waits up to half a second if one does not answer.
+    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them waits for no other server. From the first
+    /// call on, this server asks the others for their statuses every two seconds. The gauges for the health of the cluster are missing
+    /// until they have answered, so call this when the program starts.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
+        self.cluster.observe();
         self.cluster.metrics.clone()
     }
 
@@ -351,7 +231,8 @@ impl<R: State> Server<R> {
     pub fn run_until_signal(&self) -> Result<(), ServerError> {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
-        let (cancel, mut changes) = (signals.canceller(), self.status_changes());
+        let (cancel, mut changes) =
+            (signals.canceller(), self.cluster.metadata_replica.node.status_changes());
         let watch = move || {
             changes.find(|status| status.stopped.is_some());
             cancel();
@@ -392,8 +273,24 @@ impl<R> Deref for Server<R> {
     }
 }
 
+impl<R> AsRef<Group<R>> for Server<R> {
+    fn as_ref(&self) -> &Group<R> {
+        &self.main
+    }
+}
+
+impl<R> Clone for Server<R> {
+    fn clone(&self) -> Self {
+        Self {
+            main: self.main.clone(),
+            cluster: Arc::clone(&self.cluster),
+            threads: Arc::clone(&self.threads),
+        }
+    }
+}
+
 impl<R> fmt::Debug for Server<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("status", &self.cluster.status()).finish_non_exhaustive()
+        f.debug_struct("Server").field("status", &self.cluster.main_status()).finish_non_exhaustive()
     }
 }

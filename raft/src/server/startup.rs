@@ -33,9 +33,7 @@ impl Settings {
         let mut address = self.own_address()?;
         let events = EventLog::default();
         self.logger = events.logger(self.logger);
-        if let Some(secret) = self.secret.take() {
-            self.config.tcp.secret = Some(secret?);
-        }
+
         let mut directory = DataDir::open(Arc::clone(&self.config.disk.file_system), &self.directory)?;
         directory.repair_files(&self.logger);
         self.config.tcp.incarnations = Some(directory.join("incarnations"));

@@ -34,8 +34,8 @@ pub(crate) enum SystemCommand {
     BeginEpoch(u64),
     /// Switches to this version of the user's state.
     BeginVersion(u32),
-    /// Has the replicas that expect the comparison with this id compute their digests. It changes no state.
-    Digest(u64),
+    /// Has the replicas compute their digests. It changes no state.
+    Digest,
     /// Takes the place of a command that was skipped, in the log of a recovered cluster.
     Skipped,
 }

@@ -39,6 +39,7 @@ pub struct DiskLog {
 }
 
 /// The size of a log, and the room for it.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Room {
     /// The size of the entries and snapshots.
     pub(crate) used_bytes: u64,

@@ -11,7 +11,8 @@ use super::{
     writer::{invalid, open_log::OpenLog},
 };
 use crate::consensus::{
-    Entries, EntryId, HardState, LogIndex, Ready, Snapshot, SnapshotSaver, StorageError, StorageWriter,
+    Entries, EntryId, HardState, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StorageError,
+    StorageWriter,
 };
 
 /// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots. See the
@@ -45,6 +46,17 @@ impl DiskStorage {
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.log.shared.log
+    }
+
+    /// Saves a snapshot as a [`SnapshotSaver`] does, but `write` may borrow its source.
+    pub(crate) fn save_snapshot(
+        &self,
+        last: EntryId,
+        membership: &Membership,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<Snapshot, OpenError> {
+        snapshot::save(&self.log.shared, &self.group, last, membership, write)?;
+        snapshot::open(&self.log.shared, &self.group, last)
     }
 
     /// Returns the id of the entry before `first`.

@@ -141,7 +141,7 @@ impl OpenError {
 }
 
 /// A damaged place in a log: data that was durable is not what was written.
-#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, thiserror::Error)]
 #[error("{} is damaged at offset {offset}: {what}", path.display())]
 pub struct Damage {
     /// The file.

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde::{Serialize, Serializer};
+
 use super::{
     error::{Damage, OpenError},
     format::{entry::Defect, file_names::FileName, record::Frame},
@@ -21,8 +23,8 @@ use crate::{
     group::GroupId,
 };
 
-/// The contents of a log's directory.
-#[derive(Debug)]
+/// The contents of a log's directory. `quorate inspect --json` prints its serialized form.
+#[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct Inspection {
     /// The segments, oldest first.
@@ -36,6 +38,7 @@ pub struct Inspection {
     pub damage: Vec<Damage>,
     /// The result that opening the log would have for a [`Server`](crate::Server), which repairs damaged entries and
     /// snapshots.
+    #[serde(serialize_with = "value_or_error")]
     pub log: Result<LogReport, OpenError>,
     has_lost_copies: bool,
 }
@@ -50,10 +53,11 @@ impl Inspection {
 }
 
 /// A log that can be opened.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct LogReport {
-    /// The id of the log.
+    /// The id of the log. It is serialized as text, because many programs round such large numbers in JSON.
+    #[serde(serialize_with = "hexadecimal")]
     pub incarnation: u64,
     /// Whether the log was closed cleanly.
     pub is_closed: bool,
@@ -62,7 +66,7 @@ pub struct LogReport {
 }
 
 /// One group of a log that can be opened.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct GroupReport {
     /// The id of the group.
@@ -86,7 +90,7 @@ pub struct GroupReport {
 }
 
 /// One segment.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct SegmentReport {
     /// The file.
@@ -103,8 +107,9 @@ pub struct SegmentReport {
 }
 
 /// The state of a single segment.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 #[non_exhaustive]
+#[serde(rename_all = "snake_case")]
 pub enum SegmentCondition {
     /// The log continues in the next segment.
     Sealed,
@@ -120,7 +125,7 @@ pub enum SegmentCondition {
 }
 
 /// One snapshot.
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct SnapshotReport {
     /// The file.
@@ -130,6 +135,7 @@ pub struct SnapshotReport {
     /// The last entry that the snapshot contains, according to the file's name.
     pub last: EntryId,
     /// The size of the state machine's data, or the error with which the file could not be read.
+    #[serde(serialize_with = "value_or_error")]
     pub bytes: Result<u64, OpenError>,
 }
 
@@ -253,6 +259,21 @@ impl SegmentReport {
             _ => self.runs.push((group, id, id)),
         }
     }
+}
+
+/// Serializes an error as `{"error": "its message"}`.
+fn value_or_error<S: Serializer>(
+    result: &Result<impl Serialize, OpenError>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    match result {
+        Ok(value) => value.serialize(to),
+        Err(error) => to.collect_map([("error", error.to_string())]),
+    }
+}
+
+fn hexadecimal<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(&format_args!("{number:016x}"))
 }
 
 impl fmt::Display for SegmentCondition {

@@ -114,6 +114,7 @@ mod summary;
 pub(crate) mod tests;
 mod writer;
 
+pub(crate) use self::disk_log::Room;
 pub(crate) use self::recovery::contents;
 pub(crate) use crate::env::sync_directories_above;
 #[allow(clippy::disallowed_types, reason = "this is where users find it")]

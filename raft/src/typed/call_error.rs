@@ -129,6 +129,7 @@ impl<T> Outcome<T> {
 impl CallError {
     /// A request was sent to another server, and its response will not arrive.
     pub(crate) const UNANSWERED: Self = Self::Unknown(UnknownReason::ForwardUnanswered);
+    pub(crate) const STOPPED: Self = Self::refused(RefusalReason::Stopped);
     pub(crate) const UNDECIDED: Self = Self::Unknown(UnknownReason::Undecided);
 
     pub(crate) const fn refused(reason: RefusalReason) -> Self {

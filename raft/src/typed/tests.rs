@@ -189,7 +189,7 @@ fn sessions_keep_replies_and_pass_on_what_is_not_known() {
         assert_eq!(restored.view::<Names>(), machine.view());
         assert!(restored.check()(&newer).is_err());
         assert_eq!(restored.apply_next(newer).unwrap(), None);
-        assert_eq!(restored.failure().unwrap().cause, Failure::UNKNOWN_COMMAND);
+        assert_eq!(restored.failure().unwrap().cause, FailureCause::UnknownCommand);
     }
     assert!(restored.check()(&open).is_ok() && restored.check()(&second).is_ok());
 }

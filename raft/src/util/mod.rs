@@ -4,7 +4,13 @@ pub(crate) mod atomic_file;
 pub(crate) mod backoff;
 pub(crate) mod blocking_pool;
 pub(crate) mod codec;
+pub(crate) mod hexadecimal;
 pub(crate) mod latch;
 pub(crate) mod notifier;
 pub(crate) mod pipe;
 pub(crate) mod resource_errors;
+
+/// Returns a duration in whole milliseconds.
+pub(crate) fn millis(duration: std::time::Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate::{Server, ServerBuilder, backup, logging};
+use quorate::{Server, ServerBuilder, logging, recovery};
 
 use crate::{files, server::Counter};
 
@@ -27,7 +27,7 @@ fn backups_of_every_version_can_be_restored() {
     }
     for name in FILES {
         let directory = tempfile::tempdir().unwrap();
-        backup::Backup::open(files::path(name)).unwrap().restore(directory.path(), |_| {}).unwrap();
+        recovery::Backup::open(files::path(name)).unwrap().restore(directory.path(), |_| {}).unwrap();
         let server = server(directory.path()).start(Counter::default()).unwrap();
         assert_eq!(server.read(|counter| counter.0).unwrap(), 7, "{name}");
         let more = server.group("more").start(Counter::default()).unwrap();

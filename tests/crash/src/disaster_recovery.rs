@@ -19,7 +19,7 @@ use std::{
 };
 
 use linearizability::{Operation, check};
-use quorate::{backup, recovery};
+use quorate::recovery::{Backup, RecoveryError, RecoveryPlan};
 use rand::{Rng as _, SeedableRng as _, seq::SliceRandom as _};
 use rand_pcg::Pcg64;
 
@@ -181,15 +181,15 @@ fn applied_by(test: &mut Test<'_>, id: u64) -> BTreeMap<u64, u64> {
     applied
 }
 
-fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), backup::BackupError> {
+fn restore(test: &mut Test<'_>, file: &Path, next: u64) -> Result<(), RecoveryError> {
     test.report.restores += 1;
-    backup::Backup::open(file)?.restore(test.servers.data(next), |_| {}).map(drop)
+    Backup::open(file)?.restore(test.servers.data(next), |_| {}).map(drop)
 }
 
-fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), recovery::RecoveryError> {
+fn recover(test: &mut Test<'_>, survivors: &[u64], next: u64) -> Result<(), RecoveryError> {
     test.report.recoveries += 1;
-    let reports = survivors.iter().map(|id| recovery::inspect(test.servers.data(*id)));
-    recovery::Plan::of(reports.collect::<Result<_, _>>()?)?.execute(test.servers.data(next), |_, _| {})
+    let directories = survivors.iter().map(|id| test.servers.data(*id));
+    RecoveryPlan::of(directories)?.execute(test.servers.data(next), |_, _| {})
 }
 
 /// Checks whether a register can have the value `found` after a restore. Writes that were acknowledged before the

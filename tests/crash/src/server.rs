@@ -18,7 +18,7 @@ use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
     Consistency, Group, Server, Status,
-    client::{Operation, OperationError},
+    client::{AdminError, Operation},
     logging::{self, Level},
     runtime::StopReason,
     server::ServerError,
@@ -239,7 +239,7 @@ fn removal(server: &Server<Registers>, address: &str) -> String {
     let is_gone = || server.addresses().iter().all(|(_, listed)| listed != address);
     match removed {
         Ok(()) => "done".to_owned(),
-        Err(OperationError::Refused(_)) if is_gone() => GONE.to_owned(),
+        Err(AdminError::Refused(_)) if is_gone() => GONE.to_owned(),
         Err(error) => error.to_string(),
     }
 }

@@ -212,7 +212,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
         barrier.wait();
         assert!(written.unwrap().is_ok() && saved.is_ok(), "{saved:?}");
     });
-    quorate::backup::Backup::open(data.path().join("backup"))
+    quorate::recovery::Backup::open(data.path().join("backup"))
         .unwrap()
         .restore(data.path().join("second"), |_| {})
         .unwrap();

@@ -56,14 +56,14 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
     let closed = inspect(&["--json"]);
     let json: serde_json::Value = serde_json::from_str(&closed.output).unwrap();
     assert_eq!(
-        (closed.code, &json["is_closed"], &json["groups"][0]["replica"]),
+        (closed.code, &json["log"]["is_closed"], &json["log"]["groups"][0]["replica"]),
         (0, &true.into(), &1.into())
     );
     assert_eq!(json["states"][0], "states/1-1");
     let with_state = inspect(&[]);
     assert!(with_state.output.contains("states/1-1\n  a state on disk, not checked"), "{with_state:?}");
 
-    let segment = directory.join("log").join(json["segments"][0]["file"].as_str().unwrap());
+    let segment = std::path::PathBuf::from(json["segments"][0]["path"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
     let intact = std::fs::read(&segment).unwrap();
     // This is in the first record, which has a copy in the other zone.
@@ -81,7 +81,7 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
     assert!(damaged.output.contains("  closed\n"), "it reads on: {damaged:?}");
     let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
     assert!(
-        json["damage"][0]["offset"].is_u64() && json["groups"][1]["damaged"][0]["first"].is_u64(),
+        json["damage"][0]["offset"].is_u64() && json["log"]["groups"][1]["damaged"][0]["first"].is_u64(),
         "{json}"
     );
 

@@ -4,7 +4,7 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
-    client::{Admin, ConnectionBuilder, GroupLeadership, OperationError},
+    client::{Admin, AdminError, ClientBuilder, GroupLeadership},
     runtime::{NodeStatus, StopReason},
     server::{Comparison, GroupOverview, ServerError},
     transport::tcp::{Role, Secret},
@@ -130,7 +130,7 @@ pub(super) trait Handle: Send + Sync {
     fn local_state(&self, is_complete: bool) -> Result<Contents, CallError>;
 
     /// Executes an operation on this group. Returns `None` for an operation on the whole cluster.
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>>;
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>>;
 }
 
 /// A running server.
@@ -146,7 +146,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn stop(&self) -> Result<(), StopReason>;
 
     /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>>;
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>>;
 }
 
 /// A ledger of any version, in memory or on disk.
@@ -231,8 +231,8 @@ pub(super) fn secret(plan: &Plan, role: Role) -> Option<Secret> {
     plan.secrets.then(|| Secret::from_bytes("the secret of the simulated cluster")?.derive(role))?.ok()
 }
 
-fn with_role<T>(builder: ConnectionBuilder<T>, plan: &Plan, role: Role) -> ConnectionBuilder<T> {
-    secret(plan, role).into_iter().fold(builder, ConnectionBuilder::secret)
+fn with_role<T>(builder: ClientBuilder<T>, plan: &Plan, role: Role) -> ClientBuilder<T> {
+    secret(plan, role).into_iter().fold(builder, ClientBuilder::secret)
 }
 
 pub(super) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
@@ -263,7 +263,7 @@ pub(super) fn administer(
     addresses: &[String],
     cluster: u64,
     request: &AdminRequest,
-) -> Result<(), OperationError> {
+) -> Result<(), AdminError> {
     let admin = admin(plan, addresses, cluster);
     let mut operation = match request {
         AdminRequest::Promote(address) => admin.promote(address),
@@ -287,8 +287,8 @@ pub(super) fn administer(
     operation.wait(Duration::MAX)
 }
 
-fn have_answered(answered: usize, servers: usize) -> Result<(), OperationError> {
-    let failed = || OperationError::Refused(format!("{answered} of {servers} servers have answered"));
+fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
+    let failed = || AdminError::Refused(format!("{answered} of {servers} servers have answered"));
     if answered == servers { Ok(()) } else { Err(failed()) }
 }
 
@@ -343,7 +343,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         self.server.stop()
     }
 
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>> {
         let mut operation = match request {
             AdminRequest::Promote(address) => self.server.promote(address),
             AdminRequest::Demote(address) => self.server.demote(address),
@@ -420,7 +420,7 @@ impl<S: AnyLedger> Handle for Group<S> {
         })
     }
 
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), OperationError>> {
+    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>> {
         Some(match request {
             AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
             AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{client::OperationError, typed::CallError};
+use quorate::{client::AdminError, typed::CallError};
 
 use super::{
     Abort, Step, TICK,
@@ -325,9 +325,9 @@ impl ServerCluster {
         &mut self,
         (process, task): AdminTask<T>,
         what: &str,
-    ) -> Step<Result<T, OperationError>> {
+    ) -> Step<Result<T, AdminError>> {
         self.expect(|_| (!task.is_finished()).then(|| format!("{what} has not ended")))?;
-        let result = task.join().unwrap_or(Err(OperationError::Aborted));
+        let result = task.join().unwrap_or(Err(AdminError::Aborted));
         process.kill();
         self.context.note(format!(
             "{what}: {}",

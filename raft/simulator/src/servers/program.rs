@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use quorate::{
     FencingToken, GroupId, NodeId, SessionUsage, StateError,
-    client::OperationError,
+    client::AdminError,
     runtime::{Failure, StopReason},
     server::{Comparison, GroupOverview, ServerError},
 };
@@ -125,9 +125,9 @@ impl Program {
 
     /// Executes an operation, if necessary through the handle of this group. Returns whether replicas are still moving when
     /// it is reported as done.
-    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<bool, OperationError> {
+    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<bool, AdminError> {
         let result = self.server.administer(request).or_else(|| self.group(group)?.1.administer(request));
-        result.unwrap_or(Err(OperationError::Aborted))?;
+        result.unwrap_or(Err(AdminError::Aborted))?;
         Ok(self.server.groups().iter().any(|group| group.is_moving))
     }
 

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use quorate::{
     Server,
-    recovery::{self, Plan},
+    recovery::RecoveryPlan,
     server::ServerError,
     storage::{FileSystem as _, OpenMode},
 };
@@ -77,7 +77,7 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
         run_server(machine, "/old", false).unwrap().unwrap();
         let disk = machine.disk();
         let recovering = machine.start_process("tool").spawn("main", move || {
-            let plan = Plan::of(vec![recovery::inspect("/old").unwrap()]).unwrap();
+            let plan = RecoveryPlan::of(["/old"]).unwrap();
             disk.fail_at(disk.statistics().operations() + operation, Fault::Crash);
             plan.execute("/new", |_, _| ()).unwrap();
         });

@@ -6,10 +6,10 @@ use std::sync::{
 };
 
 use quorate::{
-    FencingToken, LeadershipChange, Server, ServerBuilder, backup,
+    FencingToken, LeadershipChange, Server, ServerBuilder,
     client::{Admin, Client},
     logging::discard,
-    recovery::{Plan, inspect},
+    recovery::{Backup, RecoveryPlan},
 };
 use quorate_simulator::os::{self, Config, Link, Os, sleep};
 
@@ -43,8 +43,8 @@ fn tokens(directory: &str, work: impl FnOnce(&Server<Sum>)) -> [FencingToken; 2]
 fn a_restored_or_recovered_cluster_has_greater_tokens() {
     let scenario = || {
         tokens("/old", |server| server.backup("/backup").wait(60 * SECOND).unwrap());
-        backup::Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
-        Plan::of(vec![inspect("/old").unwrap()]).unwrap().execute("/recovered", |_, _| {}).unwrap();
+        Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
+        RecoveryPlan::of(["/old"]).unwrap().execute("/recovered", |_, _| {}).unwrap();
         // Each start needs an election. So the old cluster reaches terms of which the new ones know nothing.
         let [.., old] = [(); 5].map(|()| tokens("/old", |_| {}));
         for directory in ["/restored", "/recovered"] {
@@ -104,7 +104,7 @@ fn sums_in_backup(os: &Os, is_leader_cut_off: bool) -> [u64; 2] {
     let restored = process.spawn("backup", move || {
         server.backup("/backup").wait(60 * SECOND).unwrap();
         is_done.store(true, Ordering::Relaxed);
-        backup::Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
+        Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
         let restored = open("/restored").start(Sum::default()).unwrap();
         GROUPS.map(|(name, _)| restored.group(name).start(Sum::default()).unwrap().call(0).unwrap())
     });

@@ -3,8 +3,9 @@
 use std::{net::IpAddr, sync::Arc};
 
 use quorate::{
-    Replicated, Server, backup,
+    Replicated, Server,
     client::{Admin, Client},
+    recovery,
     transport::tcp::Secret,
 };
 use quorate_simulator::{
@@ -92,7 +93,7 @@ fn scenario(os: &Os) {
         let admin = Admin::builder(ADDRESSES).secret(secret()).connect();
         admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
         admin.backup("/backup", |_| {}).wait(60 * SECOND).unwrap();
-        backup::Backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
+        recovery::Backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
     });
     restored.join().unwrap();
     assert_eq!(add(&ADDRESSES), (4, 40));

@@ -35,7 +35,7 @@ pub(crate) struct ClusterPin {
 
 impl ClusterPin {
     /// Returns the pin of a program that does not run a server.
-    pub(in crate::client) fn of_client(id: Option<u64>, follows_successors: bool) -> Arc<Self> {
+    pub(crate) fn of_client(id: Option<u64>, follows_successors: bool) -> Arc<Self> {
         Arc::new(Self { id: Mutex::new(id), learns_id: true, follows_successors, ..Self::default() })
     }
 
@@ -46,19 +46,19 @@ impl ClusterPin {
         Arc::new(Self { id: Mutex::new(id), learns_id: false, follows_successors: false, ..Self::default() })
     }
 
-    pub(in crate::client) fn id(&self) -> Option<u64> {
+    pub(crate) fn id(&self) -> Option<u64> {
         *self.id.lock()
     }
 
     /// Returns how often the client has followed a restored cluster. Connections and log indexes of an earlier
     /// generation belong to a predecessor, and must not be used any more.
-    pub(in crate::client) fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
     /// Connects to the server at `address`, unless it belongs to another cluster. Returns the connection and its
     /// generation. Later reads and writes fail after `timeout`.
-    pub(in crate::client) fn connect(
+    pub(crate) fn connect(
         &self,
         address: &str,
         tcp: &TcpOptions,

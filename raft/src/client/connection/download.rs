@@ -8,7 +8,8 @@ use std::{
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
-    protocol::{self, Reason, Request, Response},
+    protocol::{self, Request, Response},
+    runtime::RefusalReason,
     transport::tcp::{
         Reading, ServerConnection, Socket,
         frame::{self, FrameReader, Kind},
@@ -44,7 +45,7 @@ impl Download {
             Some(Response::Chunk(bytes)) => self.chunk = bytes,
             Some(Response::Done) => self.is_complete = true,
             Some(Response::Failed(reason)) => return Err(reason),
-            Some(Response::Refused { reason: Reason::Busy, .. }) => {
+            Some(Response::Refused { reason: RefusalReason::Busy, .. }) => {
                 return Err("it already serves the maximum number of downloads".to_owned());
             }
             _ => return Err("it is starting or stopping".to_owned()),

@@ -13,8 +13,8 @@ use super::{
 use crate::{
     env::sync::Mutex,
     group::GroupId,
-    protocol::{GroupRequest, Reason, Request, Response},
-    runtime::{Completion, Outcome, Ticket},
+    protocol::{GroupRequest, PeerRequest, Response},
+    runtime::{Completion, Outcome, RefusalReason, Ticket},
     typed::CallError,
 };
 
@@ -41,7 +41,7 @@ impl Forwarder {
     pub(crate) fn forward(&self, group: GroupId, request: GroupRequest) -> Ticket<Response> {
         let (mut completion, ticket) = Completion::ticket();
         if Arc::strong_count(&self.in_flight) > FORWARDED_MAX {
-            completion.complete(Outcome::Applied(Response::refused(Reason::Busy)));
+            completion.complete(Outcome::Applied(Response::refused(RefusalReason::Busy)));
             return ticket;
         }
         let mut routers = self.routers.lock();
@@ -58,11 +58,11 @@ impl Forwarder {
             completion.complete(Outcome::Applied(match result {
                 Ok(response) => response,
                 Err(CallError::Unknown(_)) => Response::Unknown,
-                Err(CallError::NotAccepted(refusal)) => Response::refused(refusal.reason.into()),
-                Err(_) => Response::refused(Reason::NoReplica),
+                Err(CallError::NotAccepted(refusal)) => Response::refused(refusal.reason),
+                Err(_) => Response::NoReplica,
             }));
         };
-        router.send(&Request::Forwarded { group, request }, Box::new(on_response));
+        router.send(&PeerRequest::Forwarded { group, request }.into(), Box::new(on_response));
         ticket
     }
 }

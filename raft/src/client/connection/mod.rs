@@ -15,10 +15,8 @@ pub(crate) use self::{
     cluster_pin::ClusterPin,
     download::Download,
     forwarder::Forwarder,
-    pool::{Connection, ConnectionPool, RpcError},
-    target::Target,
-};
-pub(super) use self::{
+    pool::{Connection, ConnectionPool, RpcError, value_in},
     router::{Preference, Router},
     stream::RpcResult,
+    target::Target,
 };

@@ -3,6 +3,7 @@
 //! A separate thread connects when there is a request, and then reads the responses. No other thread blocks: requests are
 //! queued until there is a [stream](super::stream).
 
+use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeMap,
     fmt, io, mem,
@@ -29,7 +30,7 @@ use crate::{
     task::timeout,
     transport::{
         TcpOptions,
-        tcp::{DialError, HandshakeError, ServerConnection, Socket},
+        tcp::{DialError, HandshakeError, Role, ServerConnection, Socket},
     },
     typed::CallError,
 };
@@ -86,7 +87,7 @@ struct ConnectionState {
     error: Option<Arc<DialError>>,
 }
 
-/// Why a server has not responded.
+/// Why a server has not answered a request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     #[error("{0}")]
@@ -94,6 +95,38 @@ pub(crate) enum RpcError {
     /// The server may have executed the request.
     #[error("it has not answered")]
     NoResponse,
+    #[error("{}", CallError::Forbidden { needs: *.0 })]
+    Forbidden(Role),
+    /// The server has said why.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl RpcError {
+    /// Returns whether this program and the server do not accept each other's secret or certificate.
+    pub(crate) fn is_of_credentials(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.is_of_credentials())
+    }
+}
+
+/// Decodes the [value](Response::Value) in a response, or says why there is none.
+pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, RpcError> {
+    Err(RpcError::Refused(match response {
+        Response::Value(json) => match serde_json::from_slice(&json) {
+            Ok(value) => return Ok(value),
+            Err(error) => {
+                format!("its answer is not understood ({error}): use the same release for both programs")
+            }
+        },
+        Response::Forbidden(needs) => return Err(RpcError::Forbidden(needs)),
+        Response::Failed(reason) | Response::InProgress(reason) => reason,
+        Response::Refused { reason, .. } => reason.to_string(),
+        Response::NoReplica | Response::GroupRemoved => "it runs no replica of the group".to_owned(),
+        Response::NoMember => "it does not belong to a cluster yet".to_owned(),
+        Response::Unknown => "it could not reach a majority of the servers".to_owned(),
+        _ => "it runs a release that does not understand this program: use the same release for both"
+            .to_owned(),
+    }))
 }
 
 impl ConnectionPool {
@@ -125,7 +158,7 @@ impl ConnectionPool {
         Arc::clone(self.for_forwarding.get_or_init(new))
     }
 
-    pub(in crate::client) fn pin(&self) -> &ClusterPin {
+    pub(crate) fn pin(&self) -> &ClusterPin {
         &self.dialer.pin
     }
 
@@ -148,16 +181,16 @@ impl ConnectionPool {
         Arc::clone(self.connections.lock().entry((address.to_owned(), node)).or_insert_with(new))
     }
 
-    pub(in crate::client) fn seeds(&self) -> Vec<String> {
+    pub(crate) fn seeds(&self) -> Vec<String> {
         (self.seeds)()
     }
 
-    pub(in crate::client) fn members(&self) -> Vec<String> {
+    pub(crate) fn members(&self) -> Vec<String> {
         self.dialer.members.lock().clone()
     }
 
     /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known already.
-    pub(in crate::client) fn learn(&self, mut addresses: Vec<String>, is_current: bool) {
+    pub(crate) fn learn(&self, mut addresses: Vec<String>, is_current: bool) {
         if !is_current {
             return self.dialer.add_members(addresses);
         }
@@ -220,7 +253,7 @@ impl Connection {
     }
 
     /// Sends a request, and passes the outcome to `on_response`. Does not wait.
-    pub(in crate::client) fn send_with(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
+    pub(crate) fn send_with(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let outgoing = Outgoing::new(id, request, on_response, &self.dialer.pin);
         let mut state = self.state.lock();
@@ -244,12 +277,12 @@ impl Connection {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
 
-    pub(in crate::client) fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.state.lock().stream.is_some()
     }
 
     /// Returns whether there is no recent sign that the server is alive.
-    pub(in crate::client) fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.state.lock().stream.as_ref().is_none_or(|stream| stream.is_suspect())
     }
 
@@ -352,7 +385,12 @@ mod tests {
         let server = Server::open(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
         let (node, address) = server.addresses().remove(0);
         let pool = ConnectionPool::new(TcpOptions::default(), ClusterPin::of_server(None), Vec::new);
-        let ask = |node| block_on(pool.to_node(node, &address).call(&Request::Report, WRITE_TIMEOUT));
+        let ask = |node| {
+            block_on(
+                pool.to_node(node, &address)
+                    .call(&crate::protocol::AdminRequest::ServerStatus.into(), WRITE_TIMEOUT),
+            )
+        };
         ask(node).unwrap();
         let error = ask(NodeId(9)).unwrap_err().to_string();
         assert!(error.contains("n1 is there where n9 was expected"), "{error}");

@@ -21,7 +21,7 @@
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use super::{
-    pool::{Connection, ConnectionPool, RpcError},
+    pool::{Connection, ConnectionPool},
     router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse, RpcResult},
     target::{Lookup, Target},
@@ -40,14 +40,14 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Which of the servers that can serve a group a router prefers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::client) enum Preference {
+pub(crate) enum Preference {
     Leader,
     /// The first one that responds, in the order in which the program has given them.
     First,
 }
 
 /// Sends the requests for one group to other servers.
-pub(in crate::client) struct Router {
+pub(crate) struct Router {
     pool: Arc<ConnectionPool>,
     target: Arc<Target>,
     preference: Preference,
@@ -58,11 +58,7 @@ pub(in crate::client) struct Router {
 type Skipped = Vec<(String, CallError)>;
 
 impl Router {
-    pub(in crate::client) fn new(
-        pool: &Arc<ConnectionPool>,
-        target: &Arc<Target>,
-        preference: Preference,
-    ) -> Arc<Self> {
+    pub(crate) fn new(pool: &Arc<ConnectionPool>, target: &Arc<Target>, preference: Preference) -> Arc<Self> {
         Arc::new(Self {
             pool: Arc::clone(pool),
             target: Arc::clone(target),
@@ -72,12 +68,12 @@ impl Router {
     }
 
     /// Sends any request to a server of the group. Does not wait.
-    pub(in crate::client) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
+    pub(crate) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
         self.attempt(request, on_response, Vec::new());
     }
 
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
-    pub(in crate::client) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
+    pub(crate) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
         match self.target.lookup() {
             Lookup::Final(group) => return self.attempt(&request.to(group), on_response, Vec::new()),
             Lookup::Provisional(group) => {
@@ -103,7 +99,7 @@ impl Router {
     }
 
     /// Returns a ticket that is applied when a server has responded as the leader, and the router has switched to it.
-    pub(in crate::client) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
+    pub(crate) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
         let mut state = self.state.lock();
         state.leader_waiters.push(completion);
@@ -114,22 +110,20 @@ impl Router {
     }
 
     /// Returns whether servers have responded, and none of them knows the group.
-    pub(in crate::client) fn is_group_unknown(&self) -> bool {
+    pub(crate) fn is_group_unknown(&self) -> bool {
         self.target.id().is_none() && self.state.lock().errors.contains(NO_GROUP)
     }
 
     /// Returns whether no server is connected, and one has failed because of a secret or a certificate.
-    pub(in crate::client) fn is_unauthenticated(&self) -> bool {
+    pub(crate) fn is_unauthenticated(&self) -> bool {
         let addresses = self.candidates(&self.state.lock());
         let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
         connections.iter().all(|connection| !connection.is_connected())
-            && connections.iter().any(
-                |it| matches!(it.last_error(), RpcError::Unreachable(error) if error.is_of_credentials()),
-            )
+            && connections.iter().any(|connection| connection.last_error().is_of_credentials())
     }
 
     /// Describes why the servers do not respond, as far as this is known.
-    pub(in crate::client) fn last_errors(&self) -> Arc<str> {
+    pub(crate) fn last_errors(&self) -> Arc<str> {
         let state = self.state.lock();
         let mut errors = state.errors.clone();
         for connection in state.stalled() {

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     env::Instant,
-    protocol::{GroupRequest, Read, Reason, Request, Response},
-    runtime::Completion,
+    protocol::{GroupRequest, Read, Request, Response},
+    runtime::{Completion, RefusalReason},
     typed::CallError,
 };
 
@@ -113,7 +113,7 @@ impl RouterState {
         };
         let is_current = self.is_current(source);
         let is_transferring =
-            matches!(outcome, Ok(Response::Refused { reason: Reason::TransferringLeadership, .. }));
+            matches!(outcome, Ok(Response::Refused { reason: RefusalReason::TransferringLeadership, .. }));
         if is_current && (error.is_some() || is_transferring) {
             self.probe_after = Some(PROBE_SOON);
         }
@@ -176,14 +176,16 @@ impl InFlight {
 /// Returns what is wrong with a server that gives this response.
 fn error_in(response: &Response) -> Option<&'static str> {
     Some(match response {
-        Response::Refused { reason: Reason::NoLeader, .. } => "it knows no leader",
-        Response::Refused { reason: Reason::NotLeader, .. } => "it is not the leader",
-        Response::Refused { reason: Reason::NoReplica, .. } => "it runs no replica of the group",
-        Response::Refused { reason: Reason::ReadTimeout, .. } => {
+        Response::Refused { reason: RefusalReason::NoLeader, .. } => "it knows no leader",
+        Response::Refused { reason: RefusalReason::NotLeader, .. } => "it is not the leader",
+        Response::NoReplica => "it runs no replica of the group",
+        Response::Refused { reason: RefusalReason::ReadTimeout, .. } => {
             "it knows no leader, or its state machine is busy"
         }
-        Response::Refused { reason: Reason::Stopped, .. } => "it has stopped",
-        Response::Refused { reason: Reason::StateMachineFailed { .. }, .. } => "its state machine has failed",
+        Response::Refused { reason: RefusalReason::Stopped, .. } => "it has stopped",
+        Response::Refused { reason: RefusalReason::StateMachineFailed { .. }, .. } => {
+            "its state machine has failed"
+        }
         Response::Unknown => "it could not reach a majority of the servers",
         Response::NoMember => "it does not belong to a cluster yet",
         Response::NoGroup => NO_GROUP,
@@ -196,12 +198,13 @@ pub(super) fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
         Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
         Ok(
-            Response::Refused { reason: Reason::NoReplica | Reason::Stopped, .. }
+            Response::Refused { reason: RefusalReason::Stopped, .. }
+            | Response::NoReplica
             | Response::NoMember
             | Response::NoGroup,
         ) => Some(CallError::unreachable()),
-        &Ok(Response::Refused { reason: reason @ Reason::StateMachineFailed { .. }, .. }) => {
-            Some(reason.into())
+        &Ok(Response::Refused { reason: reason @ RefusalReason::StateMachineFailed { .. }, .. }) => {
+            Some(CallError::refused(reason))
         }
         _ => None,
     }

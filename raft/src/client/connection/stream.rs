@@ -54,9 +54,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 const BUFFERED_BYTES: usize = 64 << 10;
 
 /// The response to a request, or why there is none. The request was not sent, unless the error is [`CallError::Unknown`].
-pub(in crate::client) type RpcResult = Result<Response, CallError>;
+pub(crate) type RpcResult = Result<Response, CallError>;
 
-pub(in crate::client) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
+pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 
 /// A request that has not been sent yet.
 pub(super) struct Outgoing {

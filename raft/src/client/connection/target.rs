@@ -11,15 +11,14 @@ use std::sync::Arc;
 use super::stream::RpcResult;
 use crate::{
     env::sync::Mutex,
-    group::GroupId,
-    protocol::{Reason, Response},
+    group::{GroupId, MAIN_NAME},
+    protocol::Response,
     typed::CallError,
 };
 
 /// The name of a group, and what is known about its id.
 pub(crate) struct Target {
-    /// Empty for the main group.
-    pub(in crate::client) name: String,
+    pub(crate) name: String,
     lookup: Mutex<Lookup>,
 }
 
@@ -36,14 +35,14 @@ impl Target {
     }
 
     pub(crate) fn main() -> Arc<Self> {
-        Self::new("", Some(GroupId::MAIN))
+        Self::new(MAIN_NAME, Some(GroupId::MAIN))
     }
 
     pub(super) fn lookup(&self) -> Lookup {
         *self.lookup.lock()
     }
 
-    pub(in crate::client) fn id(&self) -> Option<GroupId> {
+    pub(crate) fn id(&self) -> Option<GroupId> {
         match self.lookup() {
             Lookup::Unknown => None,
             Lookup::Provisional(id) | Lookup::Final(id) => Some(id),
@@ -51,7 +50,7 @@ impl Target {
     }
 
     /// Uses the id that a server has named, unless another one is in use.
-    pub(in crate::client) fn suggest(&self, id: GroupId) {
+    pub(crate) fn suggest(&self, id: GroupId) {
         let mut lookup = self.lookup.lock();
         if *lookup == Lookup::Unknown {
             *lookup = Lookup::Provisional(id);
@@ -71,7 +70,7 @@ impl Target {
             Ok(Response::Applied(_) | Response::Read { .. }) => {
                 return Err(CallError::UNDECIDED);
             }
-            Ok(Response::Refused { reason: Reason::GroupRemoved, .. }) => {
+            Ok(Response::GroupRemoved) => {
                 if is_in_use {
                     *lookup = Lookup::Unknown;
                 }
@@ -91,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
-        let removed = || Ok(Response::refused(Reason::GroupRemoved));
+        let removed = || Ok(Response::GroupRemoved);
         let served = || Ok(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
         let (target, old, new) = (Target::new("orders", None), GroupId(1), GroupId(2));
         target.suggest(old);

@@ -14,100 +14,126 @@ mod roles;
 mod servers;
 mod skip;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::Cluster;
 use crate::{
-    client::{AdminBackend, Obstacle, OperationError, refused},
+    admin::{AdminError, BlockedOn, Operation, refused, spawn_operation},
     consensus::NodeId,
-    group::GroupId,
+    env::Instant,
     metadata::{MetadataCommand, MetadataReply, Placement},
-    protocol::AdminRequest,
+    protocol::{AdminCommand, Response},
+    runtime::RefusalReason,
 };
 
 /// The timeout of an operation. It is long, because a new replica may have to receive a large state.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-impl AdminBackend for Cluster {
-    fn find_server(&self, server: &str) -> Result<u64, OperationError> {
-        self.refresh_within(OPERATION_TIMEOUT)?;
-        self.server_named(server)
+/// The maximum number of operations that are in progress at the same time. Each of them has a thread.
+const IN_PROGRESS_MAX: usize = 64;
+
+/// After this time without a request, the server assumes that the caller no longer waits for the result.
+const RESULT_LIFETIME: Duration = Duration::from_secs(10);
+
+/// The operations by the ids that their callers have chosen, each with the time of the caller's last request.
+pub(super) type Operations = BTreeMap<u64, (Operation, Instant)>;
+
+impl Cluster {
+    /// Begins an operation, unless it has been begun. Returns its current state.
+    ///
+    /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server responds at once. If it
+    /// fails, the caller sends the request to another one, which begins the operation again.
+    pub(super) fn follow_operation(self: &Arc<Self>, id: u64, command: AdminCommand) -> Response {
+        let (mut operations, mut in_progress, refusal) = (self.operations.lock(), 0, self.refusal());
+        operations.retain(|_, (operation, asked)| {
+            let is_in_progress = matches!(operation.wait(Duration::ZERO), Err(AdminError::InProgress(_)));
+            in_progress += usize::from(is_in_progress);
+            is_in_progress || asked.elapsed() < RESULT_LIFETIME
+        });
+        if !operations.contains_key(&id) && (refusal.is_some() || in_progress >= IN_PROGRESS_MAX) {
+            return refusal.unwrap_or(Response::refused(RefusalReason::Busy));
+        }
+        let cluster = Arc::clone(self);
+        let begin =
+            || (spawn_operation(move |blocked_on| cluster.execute(id, &command, blocked_on)), Instant::now());
+        let (operation, asked) = operations.entry(id).or_insert_with(begin);
+        *asked = Instant::now();
+        match operation.wait(Duration::ZERO) {
+            Ok(()) => Response::Done,
+            Err(AdminError::Refused(reason)) => Response::Failed(reason),
+            // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of this server.
+            Err(AdminError::InProgress(text)) if refusal.is_none() || self.stop_reason().is_some() => {
+                Response::InProgress(text)
+            }
+            Err(_) => refusal.unwrap_or(Response::Unknown),
+        }
     }
 
-    fn find_group(&self, name: &str) -> Result<GroupId, OperationError> {
-        self.refresh_within(OPERATION_TIMEOUT)?;
-        self.group_named(name).map_or_else(|| refused(format!("there is no group {name}")), Ok)
-    }
-
-    fn execute(&self, id: u64, request: AdminRequest, obstacle: &Obstacle) -> Result<(), OperationError> {
+    fn execute(&self, id: u64, command: &AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         // A server that was started a moment ago has not applied the end of its log yet.
         self.refresh_within(OPERATION_TIMEOUT)?;
-        match request {
-            AdminRequest::Promote(node) => self.promote(NodeId(node), obstacle),
-            AdminRequest::Demote(node) => self.demote(NodeId(node), obstacle),
-            AdminRequest::RemoveServer(node) => self.remove_server(NodeId(node), obstacle),
-            AdminRequest::ReplaceServer { old, new } => {
-                self.replace_server(NodeId(old), NodeId(new), obstacle)
+        match *command {
+            AdminCommand::Promote(server) => self.promote(server, blocked_on),
+            AdminCommand::Demote(server) => self.demote(server, blocked_on),
+            AdminCommand::RemoveServer(server) => self.remove_server(server, blocked_on),
+            AdminCommand::ReplaceServer { old, new } => self.replace_server(old, new, blocked_on),
+            AdminCommand::TransferLeader { group, to } => self.transfer(group, to, blocked_on),
+            AdminCommand::MoveReplica { group, old, new } => {
+                self.move_replica(group, old.0, new.0, blocked_on)
             }
-            AdminRequest::TransferLeader { group, to } => self.transfer(group, NodeId(to), obstacle),
-            AdminRequest::MoveReplica { group, old, new } => self.move_replica(group, old, new, obstacle),
-            AdminRequest::RemoveGroup(group) => self.remove_group(group),
-            AdminRequest::Skip { group, index } => self.skip(group, index, obstacle),
-            AdminRequest::BalanceLeaders => self.balance_leaders(),
-            AdminRequest::Rebuild { group, server, from } => {
-                self.rebuild(id, group, NodeId(server), NodeId(from), obstacle)
+            AdminCommand::RemoveGroup(group) => self.remove_group(group),
+            AdminCommand::Skip { group, index } => self.skip(group, index, blocked_on),
+            AdminCommand::BalanceLeaders => self.balance_leaders(),
+            AdminCommand::Rebuild { group, server, from } => {
+                self.rebuild(id, group, server, from, blocked_on)
             }
         }
     }
-}
 
-impl Cluster {
     /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is found too, so
     /// that its removal can be repeated.
-    pub(crate) fn server_named(&self, server: &str) -> Result<u64, OperationError> {
+    pub(crate) fn server_named(&self, server: &str) -> Result<NodeId, AdminError> {
         // The table may still list another server at the address, which has moved.
-        let (by_address, addresses) = (self.member_at(server), self.context.metadata.addresses());
+        let addresses = self.context.metadata.addresses();
+        let by_address = addresses
+            .iter()
+            .find(|(_, address)| !server.is_empty() && *address == server)
+            .map(|(node, _)| *node);
         let members = &self.context.metadata.read().members;
         let by_id =
             parse_id(server).filter(|node| members.get(*node).is_some() || members.was_removed(*node));
         if let Some(node) = by_address.or(by_id) {
-            return Ok(node.0);
+            return Ok(node);
         }
         let known: Vec<_> = addresses.iter().map(|(node, address)| format!("{node} at {address}")).collect();
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
     }
 
-    /// Returns the server at `address`, as far as this one knows.
-    fn member_at(&self, address: &str) -> Option<NodeId> {
-        let mut addresses = self.context.metadata.addresses().into_iter();
-        addresses.find(|(_, other)| !address.is_empty() && other == address).map(|(node, _)| node)
-    }
-
     /// Waits until `check` finds no obstacle any more, or fails.
     fn wait_for(
         &self,
-        obstacle: &Obstacle,
-        mut check: impl FnMut() -> Result<Option<String>, OperationError>,
-    ) -> Result<(), OperationError> {
+        blocked_on: &BlockedOn,
+        mut check: impl FnMut() -> Result<Option<String>, AdminError>,
+    ) -> Result<(), AdminError> {
         let attempt = |_| match check() {
             Ok(Some(text)) => {
-                obstacle.set(text);
+                blocked_on.set(text);
                 None
             }
             end => Some(end.map(drop)),
         };
         match self.retry(OPERATION_TIMEOUT, attempt) {
-            Err(OperationError::Aborted) if self.stop_reason().is_none() => refused(format!(
+            Err(AdminError::Aborted) if self.stop_reason().is_none() => refused(format!(
                 "the operation takes too long, but the cluster continues it: {}",
-                obstacle.get()
+                blocked_on.get()
             )),
             end => end,
         }
     }
 
     /// Commits one command, and returns its reply.
-    fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, OperationError> {
-        self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(OperationError::Aborted)
+    fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, AdminError> {
+        self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(AdminError::Aborted)
     }
 }
 

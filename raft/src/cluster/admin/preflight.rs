@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    client::{Impairment, Obstacle, OperationError, Reports, refused},
+    admin::{AdminError, BlockedOn, Impairment, Voters, refused},
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
-    group::{METADATA_NAME, describe_group, server_of},
+    group::{MAIN_NAME, METADATA_NAME, describe_group, server_of},
     metadata::{ClusterMetadata, MetadataCommand},
 };
 
@@ -24,33 +24,32 @@ pub(super) struct Objection {
 
 impl Objection {
     /// Returns an objection that names what would go wrong, and the server that is the cause.
-    pub(super) fn new(consequence: &str, server: u64, impairment: Impairment<'_>) -> Self {
+    pub(super) fn new(consequence: &str, server: NodeId, impairment: Impairment<'_>) -> Self {
         let remedy = if impairment == Impairment::NoAnswer { "start" } else { "repair" };
         Self {
-            reason: format!("{consequence}: first {remedy} n{server}, or remove it. n{server} {impairment}"),
+            reason: format!("{consequence}: first {remedy} {server}, or remove it. {server} {impairment}"),
             is_final: impairment.is_fault(),
         }
     }
 }
 
 impl Cluster {
-    /// Runs `check` on the reports of all servers. Refuses the operation if it objects for the whole grace period, or because of
+    /// Runs `check` on the statuses of all servers. Refuses the operation if it objects for the whole grace period, or because of
     /// a fault.
     pub(super) fn preflight<T>(
         &self,
-        obstacle: &Obstacle,
-        check: impl Fn(&Reports<'_>) -> Result<T, Objection>,
-    ) -> Result<T, OperationError> {
+        blocked_on: &BlockedOn,
+        check: impl Fn(&Voters<'_>) -> Result<T, Objection>,
+    ) -> Result<T, AdminError> {
         let begin = Instant::now();
         self.retry(OPERATION_TIMEOUT, |_| {
-            let (is_last, servers) = (begin.elapsed() >= GRACE_PERIOD, self.reports_within(PROBE_TIMEOUT));
-            match check(
-                &Reports::new(servers.iter().flat_map(|server| &server.report)).accepting_failed_groups(),
-            ) {
+            let (is_last, servers) =
+                (begin.elapsed() >= GRACE_PERIOD, self.collect_status(PROBE_TIMEOUT).servers);
+            match check(&Voters::new(&servers).accepting_failed_groups()) {
                 Ok(value) => Some(Ok(value)),
                 Err(Objection { reason, is_final }) if is_final || is_last => Some(refused(reason)),
                 Err(Objection { reason, .. }) => {
-                    obstacle.set(reason);
+                    blocked_on.set(reason);
                     None
                 }
             }
@@ -60,19 +59,19 @@ impl Cluster {
 
 /// Objects with `consequence` unless `server` is healthy in the group with this name.
 pub(super) fn check_healthy(
-    reports: &Reports<'_>,
+    health: &Voters<'_>,
     server: NodeId,
     group: &str,
     consequence: &str,
 ) -> Result<(), Objection> {
-    let impairment = reports.impairment(server.0, group);
-    impairment.map_or(Ok(()), |impairment| Err(Objection::new(consequence, server.0, impairment)))
+    let impairment = health.impairment(server, group);
+    impairment.map_or(Ok(()), |impairment| Err(Objection::new(consequence, server, impairment)))
 }
 
 /// Objects to a command that takes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
 /// server that is not healthy.
 pub(super) fn check_removal(
-    reports: &Reports<'_>,
+    health: &Voters<'_>,
     node: NodeId,
     before: &ClusterMetadata,
     command: MetadataCommand,
@@ -80,13 +79,15 @@ pub(super) fn check_removal(
     let mut after = before.clone();
     let (_, changed) = after.apply(command);
     let check_majority = |what: &str, group: &str, voters: BTreeSet<u64>| {
-        reports.check_voters(group, &Vec::from_iter(voters)).map_err(|(server, impairment)| {
-            let consequence =
-                format!("without {node}, {what} would stop, because too few of the others are healthy");
-            Objection::new(&consequence, server, impairment)
-        })
+        health.check(group, &Vec::from_iter(voters.into_iter().map(NodeId))).map_err(
+            |(server, impairment)| {
+                let consequence =
+                    format!("without {node}, {what} would stop, because too few of the others are healthy");
+                Objection::new(&consequence, server, impairment)
+            },
+        )
     };
-    check_majority("the cluster", "", after.members.voters())?;
+    check_majority("the cluster", MAIN_NAME, after.members.voters())?;
     check_majority("the cluster", METADATA_NAME, after.members.voters())?;
     let placements =
         changed.into_iter().filter_map(|group| before.groups.group(group).zip(after.groups.group(group)));
@@ -99,8 +100,8 @@ pub(super) fn check_removal(
                 describe_group(name)
             );
             // A server learns from the metadata which replicas it must start.
-            check_healthy(reports, server, METADATA_NAME, &consequence)?;
-            check_healthy(reports, server, name, &consequence)?;
+            check_healthy(health, server, METADATA_NAME, &consequence)?;
+            check_healthy(health, server, name, &consequence)?;
         }
     }
     Ok(())
@@ -109,15 +110,15 @@ pub(super) fn check_removal(
 /// Objects if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on both servers
 /// must not keep one from being replaced.
 pub(super) fn check_replacement(
-    reports: &Reports<'_>,
+    health: &Voters<'_>,
     old: NodeId,
     new: NodeId,
     metadata: &ClusterMetadata,
 ) -> Result<(), Objection> {
     let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old.0));
     let names = names.map(|(_, placement)| &placement.name);
-    for name in names.filter(|name| reports.impairment(old.0, name).is_none()) {
-        check_healthy(reports, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
+    for name in names.filter(|name| health.impairment(old, name).is_none()) {
+        check_healthy(health, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
     }
     Ok(())
 }

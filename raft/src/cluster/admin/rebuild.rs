@@ -13,15 +13,15 @@ use slog::info;
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    client::{Obstacle, OperationError, refused, report_in},
+    admin::{AdminError, BlockedOn, ReplicaStatus, refused},
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
-    protocol::{AdminRequest, GroupRequest, ReplicaReport, Request, Response},
+    protocol::{AdminCommand, AdminRequest, Response},
     replica::Replica,
     runtime::{Export, Outcome},
-    task::{block_on, join_all, timeout},
+    task::{block_on, timeout},
 };
 
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
@@ -35,25 +35,25 @@ impl Cluster {
         group: GroupId,
         server: NodeId,
         from: NodeId,
-        obstacle: &Obstacle,
-    ) -> Result<(), OperationError> {
+        blocked_on: &BlockedOn,
+    ) -> Result<(), AdminError> {
         if server == from {
             return refused(format!(
                 "{server} cannot be rebuilt from itself: choose a server whose state is right"
             ));
         }
         if server == self.context.server {
-            return self.rebuild_replica(group, from, obstacle);
+            return self.rebuild_replica(group, from, blocked_on);
         }
-        let request = AdminRequest::Rebuild { group, server: server.0, from: from.0 };
-        let (request, mut answered) = (Request::Admin { id, request }, Instant::now());
+        let request = AdminRequest::Execute { id, command: AdminCommand::Rebuild { group, server, from } };
+        let mut answered = Instant::now();
         self.retry(OPERATION_TIMEOUT, |_| {
-            match block_on(self.call(server, &request, PROBE_TIMEOUT)) {
+            match block_on(self.call(server, request.clone(), PROBE_TIMEOUT)) {
                 Some(Response::Done) => return Some(Ok(())),
                 Some(Response::Failed(reason)) => return Some(refused(reason)),
-                Some(Response::Unknown) => return Some(Err(OperationError::Aborted)),
+                Some(Response::Unknown) => return Some(Err(AdminError::Aborted)),
                 Some(Response::InProgress(text)) => {
-                    obstacle.set(text);
+                    blocked_on.set(text);
                     answered = Instant::now();
                 }
                 _ => {}
@@ -69,29 +69,26 @@ impl Cluster {
         &self,
         group: GroupId,
         from: NodeId,
-        obstacle: &Obstacle,
-    ) -> Result<(), OperationError> {
+        blocked_on: &BlockedOn,
+    ) -> Result<(), AdminError> {
         let (server, what) = (self.context.server, self.describe(group));
         let failed = |reason: &str| {
-            OperationError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
+            AdminError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
         };
         let replica = self.running_replica(group).filter(|_| group != GroupId::METADATA);
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
         self.check_rebuild(&replica, from).map_err(|reason| failed(&reason))?;
-        obstacle.set(format!("{server} receives the state of {from}"));
+        blocked_on.set(format!("{server} receives the state of {from}"));
         let replaced = self.restart_replica(group, || self.replace_state(&replica, from));
         let replaced =
             replaced.ok_or_else(|| failed("it does not run there, or does not start again: see the log"))?;
         replaced.map_err(|error| failed(&error.to_string()))?;
         info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
         // The servers report a difference until a comparison shows that it has ended.
-        obstacle.set("the replicas are being compared");
-        block_on(async {
-            if let Some(replica) = self.running_replica(group) {
-                timeout(RESPONSE_TIMEOUT, replica.read_barrier()).await;
-            }
-            self.compare(group).await;
-        });
+        if let Some(replica) = self.running_replica(group) {
+            block_on(timeout(RESPONSE_TIMEOUT, replica.read_barrier()));
+            block_on(self.add_digest_entry(&replica));
+        }
         Ok(())
     }
 
@@ -102,22 +99,23 @@ impl Cluster {
         if !membership.members().any(|node| server_of(node) == from) {
             return Err(format!("{from} has no replica of the group, so choose another server"));
         }
-        let report = block_on(self.call(from, &GroupRequest::Report.to(replica.group), PROBE_TIMEOUT));
-        if report.and_then(|report| report_in::<ReplicaReport>(report).ok()?.failure).is_some() {
+        let request = AdminRequest::ReplicaStatus(replica.group);
+        let running = block_on(
+            self.admin(PROBE_TIMEOUT).ask_all::<ReplicaStatus>(self.addresses_of(replica), &request),
+        );
+        let source = running.get(&from).and_then(|answer| answer.as_ref().ok());
+        let source = source.ok_or_else(|| {
+            format!("{from} gives no copy, because it does not answer, or does not run the group")
+        })?;
+        if source.failure.is_some() {
             return Err(format!(
                 "{from} gives no copy, because its state has failed: choose a server whose state is right"
             ));
         }
-        let probe = |node| async move { self.is_running(replica.group, node).await.then_some(node) };
-        let others = membership.members().filter(|node| *node != replica.id());
-        let running: Vec<_> = block_on(join_all(others.map(probe))).into_iter().flatten().collect();
-        if !running.iter().any(|node| server_of(*node) == from) {
-            return Err(format!(
-                "{from} gives no copy, because it does not answer, or does not run the group"
-            ));
-        }
+        let is_running =
+            |node| node != replica.id() && running.get(&server_of(node)).is_some_and(Result::is_ok);
         let voters = &membership.voters;
-        let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(|node| running.contains(&node));
+        let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
         if is_needed {
             Err("the group would have no majority meanwhile: start its other servers first".to_owned())
         } else {
@@ -158,7 +156,7 @@ impl Cluster {
                 || status.stopped.is_some()
                 || status.counters.snapshots_failed > failed_before
             {
-                return Some(Err(OperationError::Aborted));
+                return Some(Err(AdminError::Aborted));
             }
             (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
                 .then_some(Ok(()))

@@ -6,9 +6,10 @@ use super::{
     why_unsettled,
 };
 use crate::{
-    client::{Impairment, Obstacle, OperationError, Reports, refused},
+    admin::{AdminError, BlockedOn, Impairment, Voters, refused},
     cluster::Cluster,
     consensus::NodeId,
+    group::MAIN_NAME,
     metadata::{
         ClusterMetadata, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand, MetadataReply,
     },
@@ -35,9 +36,9 @@ impl Cluster {
     pub(super) fn wait_for_replicas_on(
         &self,
         server: NodeId,
-        obstacle: &Obstacle,
-    ) -> Result<(), OperationError> {
-        self.wait_for(obstacle, || {
+        blocked_on: &BlockedOn,
+    ) -> Result<(), AdminError> {
+        self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
                 return refused(format!(
@@ -54,36 +55,36 @@ impl Cluster {
         &self,
         old: NodeId,
         new: NodeId,
-        obstacle: &Obstacle,
-    ) -> Result<(), OperationError> {
+        blocked_on: &BlockedOn,
+    ) -> Result<(), AdminError> {
         if old == new {
             return refused(format!(
                 "{old} cannot replace itself: let another server join, and name that one"
             ));
         }
         self.commit_one(MetadataCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
-        let is_learner = !self.wait_for_join(new, obstacle)?.is_voter();
+        let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
         let voters = self.context.metadata.read().members.voters();
         if is_learner && voters.contains(&old.0) {
             // Check this first, because a promotion deletes the server's copies of the groups that do not need it yet.
-            self.preflight(obstacle, |reports| {
-                check_replacement(reports, old, new, &self.context.metadata.read())
+            self.preflight(blocked_on, |health| {
+                check_replacement(health, old, new, &self.context.metadata.read())
             })?;
-            self.promote(new, obstacle)?;
+            self.promote(new, blocked_on)?;
         }
         // The removal has begun already, unless the new server had joined before. Do not wait for the groups yet. They may
         // need a replica on `old` until it is removed, and it may be down.
-        self.remove_server(old, obstacle)?;
+        self.remove_server(old, blocked_on)?;
         if self.context.server == old {
             // This server learns nothing more. The groups that it has left have settled.
             return Ok(());
         }
-        self.wait_for_replicas_on(new, obstacle)
+        self.wait_for_replicas_on(new, blocked_on)
     }
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
-    pub(super) fn remove_server(&self, node: NodeId, obstacle: &Obstacle) -> Result<(), OperationError> {
-        match self.withdraw_vote(node, Withdrawal::Removal, obstacle)? {
+    pub(super) fn remove_server(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        match self.withdraw_vote(node, Withdrawal::Removal, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
                     "{node} is the last member of its cluster that votes: to end the cluster, stop it"
@@ -94,7 +95,7 @@ impl Cluster {
             }
             _ => {}
         }
-        let end = self.wait_for(obstacle, || {
+        let end = self.wait_for(blocked_on, || {
             let metadata = self.context.metadata.read();
             let in_metadata = || {
                 format!("{node} is leaving the group of the metadata: check that a majority of the others is running")
@@ -113,20 +114,23 @@ impl Cluster {
         &self,
         node: NodeId,
         how: Withdrawal,
-        obstacle: &Obstacle,
-    ) -> Result<MetadataReply, OperationError> {
+        blocked_on: &BlockedOn,
+    ) -> Result<MetadataReply, AdminError> {
         let is_leaving = |members: &MemberTable| {
             members.was_removed(node)
                 || members.get(node).is_some_and(|member| member.state == MemberState::Leaving)
         };
-        let plan = |reports: &Reports<'_>| {
+        let plan = |health: &Voters<'_>| {
             let metadata = self.context.metadata.read().clone();
             let voters = metadata.members.voters();
             // Removing a server that is down never reduces the number of replicas that work.
             let is_needed =
-                voters.contains(&node.0) && reports.impairment(node.0, "") != Some(Impairment::NoAnswer);
-            let down =
-                voters.iter().copied().filter(|voter| reports.impairment(*voter, "").is_some()).collect();
+                voters.contains(&node.0) && health.impairment(node, MAIN_NAME) != Some(Impairment::NoAnswer);
+            let down = voters
+                .iter()
+                .copied()
+                .filter(|voter| health.impairment(NodeId(*voter), MAIN_NAME).is_some())
+                .collect();
             let command = MetadataCommand::Members(match how {
                 Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down },
                 Withdrawal::Demotion { generation } => {
@@ -134,7 +138,7 @@ impl Cluster {
                 }
             });
             if is_needed {
-                check_removal(reports, node, &metadata, command.clone())?;
+                check_removal(health, node, &metadata, command.clone())?;
             }
             Ok(command)
         };
@@ -142,7 +146,7 @@ impl Cluster {
             if is_leaving(&self.context.metadata.read().members) {
                 return Ok(MetadataReply::Members(MemberReply::Done));
             }
-            self.commit_one(self.preflight(obstacle, plan)?)
+            self.commit_one(self.preflight(blocked_on, plan)?)
         };
         let is_outdated = Ok(MetadataReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))

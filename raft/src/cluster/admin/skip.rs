@@ -5,15 +5,15 @@ use std::{cmp::Ordering, time::Duration};
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    client::{Obstacle, OperationError, refused},
+    admin::{AdminError, BlockedOn, refused},
+    client::value_in,
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
-    data_dir::Method,
     env::Instant,
     group::{GroupId, server_of},
     metadata::{GroupChange, MetadataCommand, Placement, Skip},
-    protocol::{Request, Response},
-    runtime::Failure,
+    protocol::{PeerRequest, Response},
+    runtime::{FailureCause, Method},
     task::{block_on, join_all},
 };
 
@@ -22,7 +22,7 @@ const PROMISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Cluster {
     /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it.
-    pub(super) fn skip(&self, group: GroupId, index: u64, obstacle: &Obstacle) -> Result<(), OperationError> {
+    pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let begin = Instant::now();
         let attempt = || {
             let placement = self.context.metadata.read().groups.group(group).cloned();
@@ -46,8 +46,8 @@ impl Cluster {
                         left,
                     })))?;
                 }
-                Err(OperationError::InProgress(reason)) if is_last => return refused(reason),
-                Err(OperationError::InProgress(reason)) => obstacle.set(reason),
+                Err(AdminError::InProgress(reason)) if is_last => return refused(reason),
+                Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
                 Err(error) => return Err(error),
             }
             Ok(false)
@@ -68,18 +68,16 @@ impl Cluster {
         placement: &Placement,
         index: u64,
         round: Option<u64>,
-    ) -> Result<Vec<NodeId>, OperationError> {
-        let request = &Request::PromiseSkip { group, index, round };
-        let ask = |node: NodeId| async move {
-            if server_of(node) == self.context.server {
-                return (node, Some(self.promise_skip(group, index, round)));
-            }
-            (node, self.call(node, request, PROBE_TIMEOUT).await)
+    ) -> Result<Vec<NodeId>, AdminError> {
+        let ask = async |node| {
+            (node, self.call(node, PeerRequest::PromiseSkip { group, index, round }, PROBE_TIMEOUT).await)
         };
         let (mut members, mut waiting) = (Vec::new(), Vec::new());
         for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
             match response {
-                Some(Response::Promised(known)) => members.extend(known),
+                Some(promise @ Response::Value(_)) => {
+                    members.extend(value_in::<Vec<NodeId>>(promise).or_else(|it| refused(it.to_string()))?);
+                }
                 Some(Response::Failed(reason)) => return refused(reason),
                 Some(Response::InProgress(reason)) => waiting.push((node, reason)),
                 _ => waiting.push((node, format!("{} does not answer", server_of(node)))),
@@ -87,7 +85,7 @@ impl Cluster {
         }
         let has_left = |node: &NodeId| placement.leaving.contains(node) && !members.contains(node);
         match waiting.iter().find(|(node, _)| !has_left(node)) {
-            Some((_, reason)) => Err(OperationError::InProgress(format!(
+            Some((_, reason)) => Err(AdminError::InProgress(format!(
                 "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
                  it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
             ))),
@@ -102,7 +100,7 @@ impl Cluster {
     /// promises to await the end of that. This may block.
     pub(crate) fn promise_skip(&self, group: GroupId, index: u64, round: Option<u64>) -> Response {
         match (self.check_not_applied(group, index), round) {
-            (Response::Promised(_), Some(round)) => {
+            (Response::Value(_), Some(round)) => {
                 match self.context.failures.skips.promise(group, index, round) {
                     // The replica may have gone on before it saw the promise.
                     Ok(()) => self.check_not_applied(group, index),
@@ -129,7 +127,7 @@ impl Cluster {
         }
         let log = self.context.resources().and_then(|resources| resources.log.summary(group).ok()?);
         if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
-            return Response::Promised(Vec::new());
+            return Response::of(&Vec::<NodeId>::new());
         }
         let Some(replica) = replica else { return waits("runs no replica of the group") };
         let Some(failure) = self.context.failures.of(group) else {
@@ -145,14 +143,14 @@ impl Cluster {
         match failure.index.cmp(&index) {
             Ordering::Greater => has_applied(&format!("it has failed later, at index {}", failure.index)),
             Ordering::Less => waits(&format!("has failed earlier, at index {}", failure.index)),
-            Ordering::Equal if failure.cause == Failure::PROMISE => {
+            Ordering::Equal if failure.cause == FailureCause::Promise => {
                 waits("awaits the end of an earlier attempt")
             }
-            Ordering::Equal if failure.method != Method::Apply.name() => Response::Failed(format!(
+            Ordering::Equal if failure.method != Method::Apply => Response::Failed(format!(
                 "`{}` has failed on {server}, and only commands can be skipped: correct the program, and restart the servers",
                 failure.method
             )),
-            Ordering::Equal => Response::Promised(replica.node.status().core.membership.members().collect()),
+            Ordering::Equal => Response::of(&Vec::from_iter(replica.node.status().core.membership.members())),
         }
     }
 }

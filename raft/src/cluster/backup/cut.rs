@@ -21,7 +21,8 @@ use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
     group::{GroupId, server_of},
-    protocol::{Reason, Request, Response},
+    protocol::PeerRequest,
+    runtime::RefusalReason,
     task::{block_on, join_all, timeout},
 };
 
@@ -29,8 +30,8 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Sources {
     found: BTreeMap<GroupId, NodeId>,
-    /// The groups that no server can copy now, each with the best reason.
-    pub(super) unavailable: BTreeMap<GroupId, Reason>,
+    /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has answered.
+    pub(super) unavailable: BTreeMap<GroupId, RefusalReason>,
 }
 
 /// The copies of the states. Those on other servers wait there until they are downloaded.
@@ -46,7 +47,7 @@ impl Sources {
     }
 
     /// Returns a group that may be available soon, and why it is not now.
-    pub(super) fn awaited(&self) -> Option<(GroupId, Reason)> {
+    pub(super) fn awaited(&self) -> Option<(GroupId, RefusalReason)> {
         let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
         awaited.next().map(|(group, reason)| (*group, *reason))
     }
@@ -57,8 +58,8 @@ impl Sources {
 }
 
 /// Returns whether it is of no use to wait for a replica that gives this reason.
-const fn needs_operator(reason: Reason) -> bool {
-    matches!(reason, Reason::StateMachineFailed { .. })
+const fn needs_operator(reason: RefusalReason) -> bool {
+    matches!(reason, RefusalReason::StateMachineFailed { .. })
 }
 
 impl Cluster {
@@ -80,7 +81,7 @@ impl Cluster {
         groups: &BTreeSet<GroupId>,
         servers: &BTreeSet<NodeId>,
     ) -> Sources {
-        let unavailable = groups.iter().map(|group| (*group, Reason::NoReplica)).collect();
+        let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
         let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.context.server);
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
             let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
@@ -88,22 +89,24 @@ impl Cluster {
             groups.retain(|group| {
                 self.is_placed_on(*group, server) && (*group != GroupId::METADATA || server == own)
             });
-            let obstacles = if server == own || groups.is_empty() {
-                self.export_obstacles(&groups).await
-            } else {
-                let response = self.call(server, &Request::CanExport(groups.clone()), RESPONSE_TIMEOUT).await;
-                let Some(Response::Obstacles(obstacles)) = response else { continue };
-                obstacles
-            };
+            if groups.is_empty() {
+                continue;
+            }
+            let obstacles: Vec<_> = self
+                .ask(server, PeerRequest::CanExport(groups.clone()), RESPONSE_TIMEOUT)
+                .await
+                .unwrap_or_default();
             for (group, obstacle) in groups.into_iter().zip(obstacles) {
                 match (obstacle, sources.unavailable.get_mut(&group)) {
                     (None, _) => {
                         sources.unavailable.remove(&group);
                         sources.found.insert(group, server);
                     }
-                    (Some(Reason::NoReplica), _) | (_, None) => {}
+                    (Some(RefusalReason::Stopped), _) | (_, None) => {}
                     // It is worth waiting if any replica may recover by itself.
-                    (Some(new), Some(known)) if *known == Reason::NoReplica || needs_operator(*known) => {
+                    (Some(new), Some(known))
+                        if *known == RefusalReason::Stopped || needs_operator(*known) =>
+                    {
                         *known = new;
                     }
                     (Some(_), Some(_)) => {}
@@ -145,18 +148,12 @@ impl Cluster {
 
     /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
     async fn pause_servers(&self, servers: &BTreeSet<NodeId>, time: Duration) -> BTreeMap<GroupId, u64> {
-        let request = &Request::Pause { millis: u32::try_from(time.as_millis()).unwrap_or(u32::MAX) };
-        let pause = |server: NodeId| async move {
-            if server == self.context.server {
-                return self.pause_replicas(time).await;
-            }
-            match self.call(server, request, PAUSE_MAX * 3 / 4).await {
-                Some(Response::Committed(indexes)) => indexes,
-                _ => Vec::new(),
-            }
-        };
+        let request = PeerRequest::Pause { millis: u32::try_from(time.as_millis()).unwrap_or(u32::MAX) };
+        let pause = |server| self.ask::<Vec<(GroupId, u64)>>(server, request.clone(), PAUSE_MAX * 3 / 4);
         let mut committed = BTreeMap::new();
-        for (group, index) in join_all(servers.iter().copied().map(pause)).await.into_iter().flatten() {
+        for (group, index) in
+            join_all(servers.iter().copied().map(pause)).await.into_iter().flatten().flatten()
+        {
             let known = committed.entry(group).or_insert(index);
             *known = index.max(*known);
         }
@@ -189,15 +186,16 @@ impl Cluster {
 
     /// Returns the ids of all servers.
     pub(in crate::cluster) fn servers(&self) -> BTreeSet<NodeId> {
-        self.context.metadata.latest_addresses().into_keys().map(NodeId).collect()
+        self.context.metadata.latest_addresses().into_keys().collect()
     }
 
     /// Has all sources copy their states at the same time. Also returns the last index in each copy.
     fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
         let own = self.context.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
-        let begin =
-            |server: &NodeId| self.connection_to(*server).download(&Request::Export(sources.on(*server)));
+        let begin = |server: &NodeId| {
+            self.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
+        };
         let mut remote =
             others.iter().map(begin).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
         let local = block_on(self.export(&sources.on(own)))?;

@@ -11,8 +11,7 @@ use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::SnapshotWriter,
     group::GroupId,
-    protocol::Reason,
-    runtime::{Export, Outcome},
+    runtime::{Export, Outcome, RefusalReason},
     task::{block_on, sleep, until},
 };
 
@@ -24,22 +23,26 @@ pub(super) struct Exports(Vec<(GroupManifest, SnapshotWriter)>);
 
 impl Cluster {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
-    pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<Reason>> {
+    pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
         let barrier = |group: &GroupId| Some(self.replica(*group)?.read_barrier());
         let (barriers, mut end): (Vec<_>, _) =
             (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
         let mut obstacles = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
             let Some(barrier) = barrier else {
-                obstacles.push(Some(Reason::NoReplica));
+                obstacles.push(Some(RefusalReason::Stopped));
                 continue;
             };
-            let failed =
-                || self.context.failures.of(*group).map(|it| Reason::StateMachineFailed { index: it.index });
+            let failed = || {
+                self.context
+                    .failures
+                    .of(*group)
+                    .map(|it| RefusalReason::StateMachineFailed { index: it.index })
+            };
             obstacles.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => failed(),
-                Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason.into()),
-                Some(Outcome::Unknown(_)) | None => Some(Reason::ReadTimeout),
+                Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason),
+                Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
             });
         }
         obstacles

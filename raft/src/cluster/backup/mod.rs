@@ -8,14 +8,14 @@ mod exports;
 
 use std::{
     io::{self, Write},
-    path::Path,
     time::Duration,
 };
 
 use self::cut::{Cut, Sources};
-use super::Cluster;
+use super::{Cluster, PROBE_TIMEOUT};
 use crate::{
-    backup::{BackupError, BackupWriter, CopyError, Manifest, Output},
+    admin::ClusterStatus,
+    backup::{BackupWriter, CopyError, Manifest},
     env::{self, Instant, thread},
     group::GroupId,
     task::block_on,
@@ -29,17 +29,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
 impl Cluster {
-    /// Writes a backup into a file. The file gets its final name when all of it is durable.
-    pub(crate) fn save_backup(&self, path: &Path) -> Result<(), BackupError> {
-        let mut output = Output::create(path)?;
-        let mut written = self.write_backup(&mut output);
-        // No other server has a copy from the same instant, so everything is copied once more.
-        if matches!(written, Err(CopyError::Source(_))) && output.rewind() {
-            written = self.write_backup(&mut output);
-        }
-        output.finish(written.map_err(|error| error.to_string()))
-    }
-
     /// Copies all groups that are available, after it has waited for the others.
     fn take_cut(&self) -> Result<(Sources, Cut), String> {
         let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
@@ -50,7 +39,7 @@ impl Cluster {
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
                 Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
-                    let cause = self.explain(group, refusal, &self.reports());
+                    let cause = self.explain(group, refusal, &self.collect_status(PROBE_TIMEOUT));
                     (
                         format!("no server has a current state of {}: {cause}", self.describe(group)),
                         Duration::ZERO,
@@ -86,11 +75,15 @@ impl Cluster {
         let mut backup = BackupWriter::begin(output, &cluster)?;
         local.add_to(&mut backup)?;
         remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
-        let servers = if sources.unavailable.is_empty() { Vec::new() } else { self.reports() };
+        let status = if sources.unavailable.is_empty() {
+            ClusterStatus::default()
+        } else {
+            self.collect_status(PROBE_TIMEOUT)
+        };
         for (group, reason) in
             sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
         {
-            let reason = self.explain(*group, *reason, &servers);
+            let reason = self.explain(*group, *reason, &status);
             backup.add_group(&self.empty_manifest(*group), |_| Err(io::Error::other(reason)))?;
         }
         // Nothing can be restored without the metadata, and a backup without any state is of no use.

@@ -11,10 +11,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{Reconciler, pause, tick};
 use crate::{
-    client::ConnectionPool,
+    client::{ConnectionPool, value_in},
     cluster::PROBE_TIMEOUT,
-    consensus::NodeId,
-    protocol::{Request, Response},
+    protocol::{Located, PeerRequest, Response},
     replica::ServerContext,
     task::any,
     util::backoff::Backoff,
@@ -70,17 +69,19 @@ pub(crate) async fn discover(
     addresses.extend(context.metadata.listed_addresses().into_values());
     addresses.retain(|address| !address.is_empty() && address != own);
     let (request, mut hints) =
-        (&Request::Locate { server: context.server.0, address: own.to_owned() }, BTreeSet::new());
+        (&PeerRequest::Locate { server: context.server, address: own.to_owned() }.into(), BTreeSet::new());
     let ask =
         |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
-    let was_removed = any(addresses.into_iter().map(ask), |(response, address)| match response {
-        Ok(Response::Located { server, addresses }) if server != context.server.0 => {
+    let was_removed = any(addresses.into_iter().map(ask), |(response, address)| {
+        let was_removed = matches!(response, Ok(Response::Removed));
+        if let Ok((server, addresses)) = response.and_then(value_in::<Located>)
+            && server != context.server
+        {
             // The server may advertise another address than the one that was asked, which may be a load balancer's.
-            context.metadata.locate(NodeId(server), addresses.get(&server).unwrap_or(&address));
+            context.metadata.locate(server, addresses.get(&server).unwrap_or(&address));
             hints.extend(addresses.into_values());
-            false
         }
-        response => matches!(response, Ok(Response::Removed)),
+        was_removed
     });
     (!was_removed.await).then_some(hints)
 }

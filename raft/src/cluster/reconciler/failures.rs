@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use super::{Reconciler, pause, tick};
 use crate::{
-    client::report_in,
+    admin::ReplicaStatus,
     cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
-    consensus::NodeId,
-    data_dir::Method,
+    group::server_of,
     metadata::{GroupChange, MetadataCommand},
-    protocol::{GroupRequest, ReplicaReport},
-    replica::Replica,
-    runtime::Failure,
-    task::{join_all, timeout},
+    protocol::AdminRequest,
+    runtime::{FailureCause, Method},
+    task::timeout,
     util::backoff::Backoff,
 };
 
@@ -46,8 +44,8 @@ fn restart_released(cluster: &Cluster) {
     for (group, failure) in failures.halted() {
         cluster.context.learn_skips(group);
         let is_released = match failures.skips.is_skipped(group, failure.index) {
-            Some(true) => failure.method == Method::Apply.name(),
-            Some(false) => failure.cause == Failure::PROMISE,
+            Some(true) => failure.method == Method::Apply,
+            Some(false) => failure.cause == FailureCause::Promise,
             None => false,
         };
         if is_released {
@@ -60,33 +58,21 @@ fn restart_released(cluster: &Cluster) {
 async fn help_halted(cluster: &Cluster) {
     for (group, failure) in cluster.context.failures.halted() {
         let promised = cluster.context.failures.skips.of(group).promises.remove(&failure.index);
-        if let Some(round) = promised.filter(|_| failure.cause == Failure::PROMISE) {
+        if let Some(round) = promised.filter(|_| failure.cause == FailureCause::Promise) {
             let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
             drop(cluster.metadata_replica.submit(command.encode()));
         }
         let Some(replica) = cluster.running_replica(group).filter(|replica| replica.leads()) else {
             continue;
         };
-        let (mut further, voters) =
-            (reports(cluster, &replica).await, replica.node.status().core.membership.voters);
-        further.retain(|(node, report)| report.applied >= failure.index && voters.contains(*node));
-        if let Some((node, _)) = further.iter().max_by_key(|(_, report)| report.applied) {
-            timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(*node)).await;
+        let (admin, voters) = (cluster.admin(PROBE_TIMEOUT), replica.node.status().core.membership.voters);
+        let answers = admin
+            .ask_all::<ReplicaStatus>(cluster.addresses_of(&replica), &AdminRequest::ReplicaStatus(group))
+            .await;
+        let applied = |node| Some((answers.get(&server_of(node))?.as_ref().ok()?.applied, node));
+        let further = voters.nodes().filter(|node| *node != replica.id()).filter_map(applied).max();
+        if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
+            timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
         }
     }
-}
-
-/// Returns the reports of the other replicas of the group that answer.
-async fn reports(cluster: &Cluster, replica: &Replica) -> Vec<(NodeId, ReplicaReport)> {
-    let request = &GroupRequest::Report.to(replica.group);
-    let members: Vec<_> = replica.node.status().core.membership.members().collect();
-    let ask = |node| async move {
-        let report: ReplicaReport = report_in(cluster.call(node, request, PROBE_TIMEOUT).await?).ok()?;
-        (report.role != "stopped").then_some((node, report))
-    };
-    join_all(members.into_iter().filter(|node| *node != replica.id()).map(ask))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
 }

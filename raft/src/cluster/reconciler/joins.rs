@@ -15,12 +15,13 @@ use slog::warn;
 
 use super::{Reconciler, pause, tick};
 use crate::{
-    client::{Impairment, Reports},
+    admin::{Impairment, Voters},
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
     group::{GroupId, METADATA_NAME},
     metadata::{ClusterMetadata, MemberChange, MemberState, MetadataCommand},
+    protocol::AdminRequest,
     task::join_all,
 };
 
@@ -43,15 +44,19 @@ impl Cluster {
                 .filter(|(_, placement)| other.is_some() && placement.has_learner_on(server.0));
             (other, here.map(|(_, placement)| placement.name.clone()).collect())
         };
-        let servers =
-            self.ask_for_reports(other.map(NodeId).into_iter().chain([server]), PROBE_TIMEOUT).await;
-        let reports = Reports::new(servers.iter().flat_map(|server| &server.report));
+        let ask = async |id| Some((id, self.ask(id, AdminRequest::ServerStatus, PROBE_TIMEOUT).await?));
+        let servers = join_all(other.map(NodeId).into_iter().chain([server]).map(ask))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        let health = Voters::new(&servers);
         let has_failed = |group: &str| {
-            other.and_then(|other| reports.impairment(other, group)).is_some_and(Impairment::is_fault)
+            other.and_then(|other| health.impairment(NodeId(other), group)).is_some_and(Impairment::is_fault)
         };
         let mut awaited =
             [METADATA_NAME].into_iter().chain(groups.iter().map(String::as_str).filter(|it| !has_failed(it)));
-        Some(match awaited.find_map(|group| reports.impairment(server.0, group))? {
+        Some(match awaited.find_map(|group| health.impairment(server, group))? {
             Impairment::NoAnswer => format!(
                 "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
             ),

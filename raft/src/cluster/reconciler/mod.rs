@@ -41,7 +41,6 @@ use crate::{
     env::{Instant, thread},
     group::GroupId,
     health::{Conditions, Kind, raise},
-    metadata::MemberState,
     runtime::{Completion, Ticket},
     task::{BoxFuture, block_on_timeout, join_all, until},
     util::backoff::Backoff,
@@ -136,7 +135,6 @@ impl Reconciler {
             Box::pin(self.help_halted()),
             Box::pin(self.watch_joins(join_timeout)),
             Box::pin(self.change_members()),
-            Box::pin(self.watch_removals()),
             Box::pin(self.upgrade()),
             Box::pin(self.compare()),
         ];
@@ -213,28 +211,6 @@ impl Reconciler {
         own.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
     }
 
-    /// Warns if the groups take long to leave a server that is being removed.
-    async fn watch_removals(&self) {
-        loop {
-            let needed = {
-                let metadata = self.cluster.context.metadata.read();
-                let mut leaving = metadata.members.in_state(MemberState::Leaving);
-                leaving.find_map(|node| Some((node, metadata.groups.why_needed(node)?)))
-            };
-            match needed.filter(|_| self.cluster.metadata_replica.leads()) {
-                Some((node, reason)) => {
-                    raise!(
-                        self.conditions,
-                        Kind::RemovalDelayed,
-                        "the cluster cannot remove {node} yet: {reason}"
-                    );
-                }
-                None => drop(self.conditions.clear(Kind::RemovalDelayed)),
-            }
-            tick().await;
-        }
-    }
-
     async fn upgrade(&self) {
         let mut pauses = Backoff::new(UPGRADE_PAUSE.0, UPGRADE_PAUSE.1, self.cluster.context.seed);
         loop {
@@ -242,16 +218,15 @@ impl Reconciler {
                 self.conditions.clear(Kind::UpgradeDelayed);
                 tick().await;
             }
-            if let Some(obstacle) = self.cluster.upgrade().await {
-                raise!(
-                    self.conditions,
-                    Kind::UpgradeDelayed,
-                    "a new version of the state cannot begin yet: {obstacle}"
-                );
-            } else {
-                self.conditions.clear(Kind::UpgradeDelayed);
+            let blocked = self
+                .cluster
+                .upgrade()
+                .await
+                .map(|reason| format!("a new version of the state cannot begin yet: {reason}"));
+            if blocked.is_none() {
                 pauses.reset();
             }
+            self.conditions.set(Kind::UpgradeDelayed, blocked);
             pause(pauses.next()).await;
         }
     }
@@ -259,9 +234,7 @@ impl Reconciler {
     async fn compare(&self) {
         loop {
             tick().await;
-            if let Some(group) = self.cluster.take_due_group() {
-                self.cluster.compare(group).await;
-            }
+            self.cluster.compare_due().await;
         }
     }
 }

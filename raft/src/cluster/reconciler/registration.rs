@@ -10,7 +10,7 @@ use crate::{
     cluster::RESPONSE_TIMEOUT,
     consensus::NodeId,
     data_dir::{DataDir, Stage},
-    health::{Kind, raise},
+    health::{Kind, event},
     metadata::{Admission, Member, MemberState, NewMember},
     protocol::Response,
     runtime::StopReason,
@@ -45,13 +45,13 @@ impl Reconciler {
         loop {
             when(|| (context.metadata.is_current() && has_moved() && self.has_leader()).then_some(())).await;
             match timeout(RESPONSE_TIMEOUT, self.cluster.register(NewMember::new(address, store))).await {
-                Some(Response::Admitted(_)) => {
+                Some(Response::Value(_)) => {
                     info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
                 }
                 Some(Response::Failed(reason)) => {
-                    raise!(
+                    event!(
                         context.conditions,
-                        Kind::AddressTaken,
+                        "address_taken",
                         "this server cannot register its address: {reason}"
                     );
                 }
@@ -66,7 +66,7 @@ impl Reconciler {
         let metadata = &self.cluster.context.metadata;
         let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Settled;
         let ready = || {
-            let main = metadata.is_current().then(|| self.cluster.status().core)?;
+            let main = metadata.is_current().then(|| self.cluster.main_status().core)?;
             let has_role = main.membership.voters.contains(main.id)
                 || metadata.read().members.get(main.id).is_some_and(is_learner);
             (has_role && main.leader.is_some()).then_some(main)
@@ -101,17 +101,12 @@ impl Reconciler {
     }
 
     fn store(&self, directory: &mut DataDir, stage: Stage) {
-        let conditions = &self.cluster.context.conditions;
-        if directory.identity().stage != stage
-            && let Err(error) = directory.set_stage(stage)
-        {
-            raise!(
-                conditions,
-                Kind::DirectoryUnwritable,
+        let error = (directory.identity().stage != stage).then(|| directory.set_stage(stage).err()).flatten();
+        let message = |error| {
+            format!(
                 "this server cannot store a change of the cluster in its directory, and will try again: {error}"
-            );
-        } else {
-            conditions.clear(Kind::DirectoryUnwritable);
-        }
+            )
+        };
+        self.cluster.context.conditions.set(Kind::DirectoryUnwritable, error.map(message));
     }
 }

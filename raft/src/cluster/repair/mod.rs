@@ -19,7 +19,7 @@ use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::{Instant, thread},
     group::GroupId,
-    health::{Kind, raise},
+    health::Kind,
     protocol::{Batch, GroupRequest},
     repair::{Progress, Repairer, Scrubber},
     replica::Replica,
@@ -187,7 +187,7 @@ impl Repairs {
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
-                block_on(self.cluster.call(leader, &request, PROBE_TIMEOUT));
+                block_on(self.cluster.call(leader, request, PROBE_TIMEOUT));
             }
             // Without a leader, this wakes a replica that is quiesced.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),
@@ -195,22 +195,18 @@ impl Repairs {
     }
 
     fn report(&self, waiting: &[(GroupId, String)]) {
-        let conditions = &self.cluster.context.conditions;
         self.repairer.metrics.damaged_groups.store(self.damaged.len() as u64, Ordering::Relaxed);
-        if let Some(((group, reason), others)) = waiting.split_first() {
+        let message = waiting.split_first().map(|((group, reason), others)| {
             let more = if others.is_empty() {
                 String::new()
             } else {
                 format!(" and of {} more groups", others.len())
             };
-            let group = self.cluster.describe(*group);
-            raise!(
-                conditions,
-                Kind::DataDamaged,
-                "the data of {group}{more} on this server are damaged: {reason}"
-            );
-        } else {
-            conditions.clear(Kind::DataDamaged);
-        }
+            format!(
+                "the data of {}{more} on this server are damaged: {reason}",
+                self.cluster.describe(*group)
+            )
+        });
+        self.cluster.context.conditions.set(Kind::DataDamaged, message);
     }
 }

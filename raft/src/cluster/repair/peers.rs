@@ -9,11 +9,11 @@ use std::{
 };
 
 use crate::{
-    client::{Connection, ConnectionPool},
+    client::{Connection, ConnectionPool, value_in},
     cluster::{PROBE_TIMEOUT, state_copy},
     consensus::{Entry, Membership, NodeId},
     group::GroupId,
-    protocol::{RepairRequest, Request, Response},
+    protocol::{LogSummaries, PeerRequest, Response},
     repair::{Peers, Summaries},
     replica::ServerContext,
     runtime::Export,
@@ -29,7 +29,7 @@ pub(crate) struct RemotePeers<'a> {
     /// Where the servers have answered.
     found: RefCell<BTreeMap<NodeId, String>>,
     /// The servers that others know to be lost. Before its metadata run, this one may not know that.
-    lost: RefCell<BTreeSet<u64>>,
+    lost: RefCell<BTreeSet<NodeId>>,
 }
 
 impl<'a> RemotePeers<'a> {
@@ -40,7 +40,7 @@ impl<'a> RemotePeers<'a> {
         seeds: impl IntoIterator<Item = &'a String>,
     ) -> Self {
         let mut known = context.metadata.latest_addresses();
-        let own = known.remove(&context.server.0);
+        let own = known.remove(&context.server);
         let addresses = known.into_values().chain(seeds.into_iter().cloned());
         let addresses =
             addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
@@ -64,24 +64,24 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn is_lost(&self, server: NodeId) -> bool {
-        self.lost.borrow().contains(&server.0)
+        self.lost.borrow().contains(&server)
             || self.context.metadata.read().members.get(server).is_some_and(|member| member.is_lost)
     }
 
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
-        let request = &Request::Repair(RepairRequest::Summaries(groups.to_vec()));
+        let request = &PeerRequest::Summaries(groups.to_vec()).into();
         let ask = |address: String| async move {
             (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
         };
         let mut all = BTreeMap::<_, Summaries>::new();
         for (response, address) in block_on(join_all(self.addresses.iter().cloned().map(ask))) {
-            if let Ok(Response::Summaries { server, replicas, lost }) = response
-                && server != self.context.server.0
+            if let Ok((server, replicas, lost)) = response.and_then(value_in::<LogSummaries>)
+                && server != self.context.server
             {
-                self.found.borrow_mut().insert(NodeId(server), address);
+                self.found.borrow_mut().insert(server, address);
                 self.lost.borrow_mut().extend(lost);
                 for (group, replica) in groups.iter().zip(replicas) {
-                    all.entry(*group).or_default().extend(replica.map(|replica| (NodeId(server), replica)));
+                    all.entry(*group).or_default().extend(replica.map(|replica| (server, replica)));
                 }
             }
         }
@@ -89,7 +89,7 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>> {
-        let request = Request::Repair(RepairRequest::Entries { group, first, last });
+        let request = PeerRequest::Entries { group, first, last }.into();
         // A large entry may take long on a slow link. The connection itself notices if the server is dead.
         match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
             Ok(Response::Entries(entries)) => {

@@ -7,10 +7,10 @@ use std::{
 
 use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
-    consensus::{LogIndex, NodeId, Snapshot, Storage as _, StorageError},
+    consensus::{LogIndex, Snapshot, Storage as _, StorageError},
     group::GroupId,
     protocol::{ReplicaSummary, Response},
-    replica::Replica,
+    replica::{Replica, ServerContext},
     runtime::{Consistency, Export, Outcome, is_checkpoint_marker},
     storage::DiskLog,
     task::{block_on, timeout},
@@ -21,20 +21,22 @@ use crate::{
 const RESPONSE_BYTES: usize = 256 << 10;
 
 /// The data of a server.
-#[derive(Clone)]
 pub(crate) struct RepairSource {
-    pub(crate) server: NodeId,
-    pub(crate) log: DiskLog,
+    pub(crate) context: Arc<ServerContext>,
     /// `None` while the server is starting.
     pub(crate) cluster: Option<Arc<Cluster>>,
 }
 
 impl RepairSource {
+    fn log(&self) -> io::Result<DiskLog> {
+        Ok(self.context.resources().ok_or_else(|| io::Error::other("it is stopping"))?.log)
+    }
+
     pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<Response, StorageError> {
-        let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<_, _>>()?;
+        let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<Vec<_>, _>>()?;
         let metadata = self.cluster.as_ref().map(|cluster| cluster.context.metadata.read());
         let lost = metadata.iter().flat_map(|metadata| metadata.members.matching(|member| member.is_lost));
-        Ok(Response::Summaries { server: self.server.0, replicas, lost: lost.map(|node| node.0).collect() })
+        Ok(Response::of(&(self.context.server, replicas, Vec::from_iter(lost))))
     }
 
     fn summary(&self, group: GroupId) -> Result<Option<ReplicaSummary>, StorageError> {
@@ -48,7 +50,7 @@ impl RepairSource {
             .max(self.stored_snapshot(group).map(|snapshot| snapshot.last.index))
             .unwrap_or_default()
             .0;
-        Ok(self.log.summary(group)?.map(|log| ReplicaSummary { log, state, leads_in }))
+        Ok(self.log()?.summary(group)?.map(|log| ReplicaSummary { log, state, leads_in }))
     }
 
     pub(crate) fn entries(
@@ -59,7 +61,7 @@ impl RepairSource {
         max_bytes: usize,
     ) -> Result<Response, StorageError> {
         let reader = self
-            .log
+            .log()?
             .reader(group)?
             .filter(|_| first <= last)
             .ok_or(StorageError::Unavailable(LogIndex(first)))?;
@@ -69,7 +71,7 @@ impl RepairSource {
 
     /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the running replica.
     pub(crate) fn write_state(
-        self,
+        &self,
         group: GroupId,
         least: u64,
         is_chosen: bool,
@@ -84,8 +86,7 @@ impl RepairSource {
             cluster.store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
         let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
-        // The download must not keep the log open.
-        drop(self);
+
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {
             Export::of(stored)
@@ -102,7 +103,7 @@ impl RepairSource {
 
     /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
-        let snapshot = self.log.reader(group).ok()??.snapshot().ok()??;
+        let snapshot = self.log().ok()?.reader(group).ok()??.snapshot().ok()??;
         matches!(is_checkpoint_marker(&snapshot.data), Ok(false)).then_some(snapshot)
     }
 

@@ -7,13 +7,13 @@ use super::{
     bootstrap::{Bootstrap, Step},
 };
 use crate::{
-    client::RpcError,
+    client::{RpcError, value_in},
     data_dir::{DataDir, Stage},
     env::{self, sync::Mutex, thread},
     error::{ServerError, list},
     group::GroupId,
     metadata::{Admission, InitialMember, NewMember},
-    protocol::{BootstrapState, Request, Response, VersionSupport},
+    protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
 };
 
 /// The maximum number of states of other servers that are queued until this server processes them.
@@ -48,13 +48,15 @@ struct Inbox {
 
 impl JoinService {
     pub(crate) fn respond(&self, request: Request) -> Response {
-        let Request::Bootstrap { from, state, clock_ms } = request else { return Response::NoMember };
+        let Request::Peer(PeerRequest::Bootstrap { from, state, clock_ms }) = request else {
+            return Response::NoMember;
+        };
         let mut inbox = self.inbox.lock();
         // If the queue is full, drop the state. The other server will send it again.
         if inbox.received.len() < RECEIVED_MAX {
             inbox.received.push((from, state, clock_ms));
         }
-        let respond = |state| Response::Bootstrap { state, clock_ms: env::unix_millis() };
+        let respond = |state| Response::of(&(state, env::unix_millis()));
         inbox.state.clone().map_or(Response::NoMember, respond)
     }
 }
@@ -147,11 +149,11 @@ impl Join<'_> {
     /// Exchanges states with the servers about which this one does not know enough yet.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<(), ServerError> {
         let (from, state) = (self.own.address.clone(), bootstrap.state());
-        let request = Request::Bootstrap { from, state, clock_ms: env::unix_millis() };
+        let request = PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() }.into();
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
         let mut received = Vec::new();
         for address in &pending {
-            if let Some(Response::Bootstrap { state, clock_ms }) = self.call(address, &request)? {
+            if let Some(Ok((state, clock_ms))) = self.call(address, &request)?.map(value_in) {
                 received.push((address.clone(), state, clock_ms));
             }
         }
@@ -206,22 +208,17 @@ impl Join<'_> {
     /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
     fn ask_to_join(&mut self, address: &str) -> Result<Option<Admission>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
-        let Some(Response::Versions(versions)) =
-            self.call(address, &Request::Versions(vec![GroupId::MAIN]))?
-        else {
-            return Ok(None);
-        };
+        let versions = self.call(address, &PeerRequest::Versions(vec![GroupId::MAIN]).into())?;
+        let Some(Ok(versions)) = versions.map(value_in::<Vec<VersionSupport>>) else { return Ok(None) };
         let needed = versions.first().map_or(1, |version| version.needed);
         VersionSupport { known: self.known, needed }.check()?;
-        match self
-            .call(address, &Request::Join { new_member: self.own.clone(), clock_ms: env::unix_millis() })?
-        {
-            Some(Response::Admitted(admission)) => Ok(Some(admission)),
+        let request = PeerRequest::Join { new_member: self.own.clone(), clock_ms: env::unix_millis() };
+        match self.call(address, &request.into())? {
             Some(Response::Failed(reason)) => Err(ServerError::Refused(format!(
                 "{address} does not let this server join the cluster: {reason}"
             ))),
             Some(Response::Removed) => Err(ServerError::Removed),
-            _ => Ok(None),
+            response => Ok(response.and_then(|response| value_in(response).ok())),
         }
     }
 

@@ -14,8 +14,8 @@ use crate::{
     consensus::StorageError,
     data_dir::DataDir,
     env::{File, FileSystem, OpenMode},
-    health::{Kind, raise},
-    protocol::DiskReport,
+    health::Kind,
+    storage::Room,
     util::resource_errors::is_shortage,
 };
 
@@ -32,7 +32,7 @@ pub(in crate::cluster) struct DiskStatus {
     running: Option<u64>,
     /// The error of the last probe.
     error: Option<String>,
-    pub(in crate::cluster) report: DiskReport,
+    pub(in crate::cluster) room: Room,
 }
 
 pub(super) struct DiskProbe {
@@ -114,32 +114,24 @@ impl DiskProbe {
 
 fn measure(cluster: &Cluster) {
     if let Some(room) = cluster.context.resources().and_then(|resources| resources.log.room()) {
-        let (log_bytes, allocated_bytes, free_bytes) =
-            (room.used_bytes, room.allocated_bytes, room.free_bytes);
-        cluster.disk.lock().report = DiskReport { log_bytes, allocated_bytes, free_bytes, is_full: false };
+        cluster.disk.lock().room = room;
     }
 }
 
 impl Check<'_> {
     pub(super) fn disk(&mut self, probes: &mut StallTimer) {
         let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
-        let conditions = &self.cluster.context.conditions;
-        let stall = probes.observe(running, self.time);
-        self.impaired.is_server_impaired |= stall.is_some() || error.is_some();
-        if let Some(lasted) = stall {
-            raise!(
-                conditions,
-                Kind::DiskStalled,
+        let stalled = probes.observe(running, self.time).map(|lasted| {
+format!(
                 "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the disk, and \
                  replace this server if it does not recover"
-            );
-        } else {
-            conditions.clear(Kind::DiskStalled);
-        }
-        if let Some(error) = error {
-            raise!(conditions, Kind::DiskFailed, "this server cannot store its data: {error}");
-        } else {
-            conditions.clear(Kind::DiskFailed);
+)
+});
+        let failed = error.map(|error| format!("this server cannot store its data: {error}"));
+        for (kind, message) in [(Kind::DiskStalled, stalled), (Kind::DiskFailed, failed)] {
+            self.impaired.is_server_impaired |= message.is_some();
+            self.found
+                .extend(message.map(|message| (self.cluster.context.conditions.clone(), kind, message)));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The watchdog, which notices what has stopped making progress.
 //!
 //! A thread that hangs cannot say so. Therefore the watchdog only looks at counters that the other threads publish, and never
-//! waits for a main loop, a state machine or the disk. It checks once a second, and before each report. What it finds
-//! goes into the [registry of conditions](crate::health).
+//! waits for a main loop, a state machine or the disk. Once a second, and before each status, it computes a list of
+//! [conditions](crate::health), which replaces the last one.
 //!
 //! | module | what |
 //! |---|---|
@@ -32,8 +32,9 @@ use crate::{
     consensus::NodeId,
     data_dir::DataDir,
     env::{Instant, thread},
-    group::GroupId,
-    health::{Conditions, Kind, raise},
+    group::{GroupId, MAIN_NAME},
+    health::{Conditions, Kind, event},
+    metadata::MemberState,
     replica::GroupConfig,
     util::latch::{Ended, LatchGuard},
 };
@@ -48,6 +49,21 @@ const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 /// How long a server that stops waits for the threads of the watchdog. One of them may hang with the disk.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The kinds of conditions that a check computes.
+const KINDS: &[Kind] = &[
+    Kind::DiskStalled,
+    Kind::DiskFailed,
+    Kind::Stopped,
+    Kind::StateFailed,
+    Kind::ReplicaStalled,
+    Kind::LeaderUnreachable,
+    Kind::CatchingUp,
+    Kind::ReplicasDiffer,
+    Kind::GroupNotStarted,
+    Kind::FollowerBehind,
+    Kind::RemovalDelayed,
+];
+
 /// What the watchdog remembers between its checks.
 pub(super) struct Watchdog {
     time: CheckTime,
@@ -55,8 +71,6 @@ pub(super) struct Watchdog {
     disk: StallTimer,
     leader_link: StallTimer,
     replicas: BTreeMap<GroupId, ReplicaMonitor>,
-    /// The conditions of groups that the last check has raised.
-    raised: BTreeSet<(String, Kind)>,
 }
 
 /// The servers that cannot do their part, as far as this one knows.
@@ -64,14 +78,14 @@ pub(super) struct Watchdog {
 pub(super) struct Impaired {
     /// Whether this server can do it in no group.
     pub(super) is_server_impaired: bool,
-    pub(super) in_groups: BTreeMap<GroupId, BTreeSet<u64>>,
+    pub(super) in_groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 /// One check.
 struct Check<'a> {
     cluster: &'a Cluster,
     time: CheckTime,
-    raised: BTreeSet<(String, Kind)>,
+    found: Vec<(Conditions, Kind, String)>,
     impaired: Impaired,
     /// For each server, the groups that this one leads and in which the other is behind.
     behind: BTreeMap<NodeId, Vec<GroupId>>,
@@ -92,7 +106,7 @@ impl WatchdogThreads {
         threads.repeat("quorate-watchdog", INTERVAL, move || {
             if let Some(cluster) = cluster.upgrade() {
                 cluster.check_progress();
-                cluster.context.conditions.expire();
+                cluster.refresh_status();
             }
         })?;
         Ok(threads)
@@ -135,7 +149,6 @@ impl Watchdog {
             disk: StallTimer::default(),
             leader_link: StallTimer::default(),
             replicas: BTreeMap::new(),
-            raised: BTreeSet::new(),
         }
     }
 
@@ -152,34 +165,33 @@ impl Cluster {
     /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
     pub(super) fn check_progress(&self) -> Impaired {
         let watchdog = &mut *self.watchdog.lock();
-        let (time, raised, behind) = (watchdog.advance(), BTreeSet::new(), BTreeMap::new());
-        let mut check = Check { cluster: self, time, raised, impaired: Impaired::default(), behind };
+        let (time, found, behind) = (watchdog.advance(), Vec::new(), BTreeMap::new());
+        let mut check = Check { cluster: self, time, found, impaired: Impaired::default(), behind };
         check.disk(&mut watchdog.disk);
         check.replicas(&mut watchdog.replicas);
         check.leader_link(&mut watchdog.leader_link);
         check.followers();
-        check.states();
-        check.logger();
+        check.groups();
+        if self.context.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
+            let message = "this server drops log lines, because its logger is blocked or panics: check the program that reads the log";
+            event!(self.context.conditions, "log_lines_dropped", "{message}");
+        }
         if let Some(transport) = &self.context.transport {
             transport.check_credentials();
         }
-        for (group, kind) in watchdog.raised.difference(&check.raised) {
-            self.context.conditions.of_group(group).clear(*kind);
-        }
-        watchdog.raised = check.raised;
+        self.context.conditions.replace(KINDS, &check.found);
         check.impaired
     }
 }
 
 impl Check<'_> {
-    /// Returns the handle with which to raise a condition of a group. The first check that does not ask for it clears it.
-    fn detect(&mut self, group: &str, kind: Kind) -> Conditions {
-        self.raised.insert((group.to_owned(), kind));
-        self.cluster.context.conditions.of_group(group)
+    /// Adds a condition of a group.
+    fn add(&mut self, group: &str, kind: Kind, message: String) {
+        self.found.push((self.cluster.context.conditions.of_group(group), kind, message));
     }
 
     fn impair(&mut self, group: GroupId, server: NodeId) {
-        self.impaired.in_groups.entry(group).or_default().insert(server.0);
+        self.impaired.in_groups.entry(group).or_default().insert(server);
     }
 
     fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
@@ -208,18 +220,13 @@ impl Check<'_> {
         for (group, name) in missing {
             self.impair(group, own);
             if cluster.slot(group).is_some() {
-                raise!(
-                    self.detect(&name, Kind::CatchingUp),
-                    Kind::CatchingUp,
-                    "this replica has not been started yet"
-                );
+                self.add(&name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
             } else {
-                raise!(
-                    self.detect(&name, Kind::GroupNotStarted),
-                    Kind::GroupNotStarted,
+                let message = format!(
                     "the group {name} must have a replica on this server, but this program does not start it: call \
-                    `server.group({name:?}).start(…)` on every server"
+                     `server.group({name:?}).start(…)` on every server"
                 );
+                self.add(&name, Kind::GroupNotStarted, message);
             }
         }
     }
@@ -232,56 +239,44 @@ impl Check<'_> {
             *leader == context.server
                 || context.transport.as_ref().is_none_or(|transport| transport.is_connected(*leader))
         };
-        let leader = self.cluster.status().core.leader.filter(|leader| !is_connected(leader));
+        let leader = self.cluster.main_status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
             self.impair(GroupId::MAIN, context.server);
-            let conditions = self.detect("", Kind::LeaderUnreachable);
-            raise!(
-                conditions,
-                Kind::LeaderUnreachable,
+            let message = format!(
                 "this server hears its leader {leader}, but cannot send to it, so it falls behind and cannot pass on requests: check \
                  the network and the firewall between them"
             );
+            self.add(MAIN_NAME, Kind::LeaderUnreachable, message);
         }
     }
 
-    /// Raises one condition for each server that is behind, in however many groups.
-    fn followers(&self) {
-        let conditions = &self.cluster.context.conditions;
-        let is_behind =
-            |subject: Option<&str>| self.behind.keys().any(|server| subject == Some(&server.to_string()));
-        conditions.clear_unless(Kind::FollowerBehind, is_behind);
+    /// Adds one condition for each server that is behind, in however many groups.
+    fn followers(&mut self) {
         for (server, groups) in &self.behind {
             let Some((group, others)) = groups.split_first() else { continue };
-            let others =
-                if others.is_empty() { String::new() } else { format!(" and in {} more", others.len()) };
-            raise!(
-                conditions.about(server),
-                Kind::FollowerBehind,
-                "{server} does not keep up with the log in {}{others}: check its disk and its network",
-                self.cluster.describe(*group)
+            let (group, more) = (self.cluster.describe(*group), others.len());
+            let more = if more == 0 { String::new() } else { format!(" and in {more} more") };
+            let message = format!(
+                "{server} does not keep up with the log in {group}{more}: check its status, its disk and its network"
             );
+            self.found.push((self.cluster.context.conditions.about(*server), Kind::FollowerBehind, message));
         }
     }
 
-    fn logger(&self) {
-        let context = &self.cluster.context;
-        if context.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
-            raise!(
-                context.conditions,
-                Kind::LogLinesDropped,
-                "this server drops log lines, because its logger is blocked or panics: check the program that reads the log"
-            );
+    /// Adds the conditions of groups that work, but need an operator.
+    fn groups(&mut self) {
+        for difference in self.cluster.differences() {
+            let message = format!("a comparison has found that {difference}: {}", verification::ADVICE);
+            self.add(&difference.group, Kind::ReplicasDiffer, message);
         }
-    }
-
-    /// Raises the conditions of states that work, but need an operator.
-    fn states(&mut self) {
-        let cluster = self.cluster;
-        for difference in cluster.differences() {
-            let (conditions, advice) =
-                (self.detect(&difference.group, Kind::ReplicasDiffer), verification::ADVICE);
-            raise!(conditions, Kind::ReplicasDiffer, "a comparison has found that {difference}: {advice}");
+        let (context, leads) = (&self.cluster.context, self.cluster.metadata_replica.leads());
+        let metadata = context.metadata.read();
+        let mut leaving = metadata.members.in_state(MemberState::Leaving).filter(|_| leads);
+        if let Some((server, reason)) =
+            leaving.find_map(|server| Some((server, metadata.groups.why_needed(server)?)))
+        {
+            let message = format!("the cluster cannot remove {server} yet: {reason}");
+            self.found.push((context.conditions.clone(), Kind::RemovalDelayed, message));
         }
     }
 }

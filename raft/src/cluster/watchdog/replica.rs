@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     consensus::{NodeId, StateRole, Term},
-    group::{GroupId, METADATA_NAME, server_of},
-    health::{Condition, Kind, raise},
+    group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
+    health::Kind,
     replica::Replica,
     runtime::{Call, NodeStatus},
 };
@@ -72,43 +72,33 @@ impl Check<'_> {
         stall: Option<(Option<Call>, Duration)>,
         reached: u64,
     ) -> bool {
-        if let Some(reason) = &status.stopped {
-            self.impaired.is_server_impaired |= name.is_empty() || name == METADATA_NAME;
-            raise!(
-                self.detect(name, Kind::Stopped),
-                Kind::Stopped,
-                "this node cannot continue, and has {reason}"
-            );
-            return false;
-        }
-        match (stall, &status.failure) {
-            // A large snapshot takes this long, and a restart would only begin it again.
-            (Some((Some(Call::Restore), lasted)), _) => raise!(
-                self.detect(name, Kind::CatchingUp),
-                Kind::CatchingUp,
-                "this replica has been loading a snapshot for {lasted:.0?}"
-            ),
-            (Some((Some(call), lasted)), _) => raise!(
-                self.detect(name, Kind::ReplicaStalled),
-                Kind::ReplicaStalled,
-                "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached} of the log: look for an endless \
-                 loop, a lock or a slow disk, and restart this server if it does not end",
-                call.name()
-            ),
-            (Some((None, lasted)), _) => raise!(
-                self.detect(name, Kind::ReplicaStalled),
-                Kind::ReplicaStalled,
-                "this replica has not run for {lasted:.0?}: check whether the disk hangs or the machine is overloaded"
-            ),
-            (None, Some(failure)) => {
-                raise!(
-                    self.detect(name, Kind::StateFailed),
-                    Kind::StateFailed,
-                    "cannot apply the log: {failure}"
-                );
+        let (kind, message) = match (&status.stopped, stall, &status.failure) {
+            (Some(reason), ..) => {
+                self.impaired.is_server_impaired |= [MAIN_NAME, METADATA_NAME].contains(&name);
+                (Kind::Stopped, format!("this node cannot continue, and has {reason}"))
             }
-            (None, None) => return true,
-        }
+            // A large snapshot takes this long, and a restart would only begin it again.
+            (_, Some((Some(Call::Restore), lasted)), _) => {
+                (Kind::CatchingUp, format!("this replica has been loading a snapshot for {lasted:.0?}"))
+            }
+            (_, Some((Some(call), lasted)), _) => (
+                Kind::ReplicaStalled,
+                format!(
+                    "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached} of the log: look for an endless \
+                     loop, a lock or a slow disk, and restart this server if it does not end",
+                    call.name()
+                ),
+            ),
+            (_, Some((None, lasted)), _) => (
+                Kind::ReplicaStalled,
+                format!(
+                    "this replica has not run for {lasted:.0?}: check whether the disk hangs or the machine is overloaded"
+                ),
+            ),
+            (None, None, Some(failure)) => (Kind::StateFailed, format!("cannot apply the log: {failure}")),
+            (None, None, None) => return true,
+        };
+        self.add(name, kind, message);
         false
     }
 
@@ -125,12 +115,11 @@ impl Check<'_> {
         if has_started && !is_late {
             return true;
         }
-        raise!(
-            self.detect(name, Kind::CatchingUp),
-            Kind::CatchingUp,
+        let message = format!(
             "this replica is catching up, and has applied {applied} of {last} entries: if that does not end, check whether it \
              has a leader, and whether its state machine is too slow"
         );
+        self.add(name, Kind::CatchingUp, message);
         false
     }
 
@@ -164,11 +153,10 @@ impl Check<'_> {
                 core.hard_state.commit.0,
                 self.time,
             );
-            // Advice about its disk would mislead if a follower is down, or refuses the log of this leader.
+            // Advice about its disk would mislead if a follower is down.
             let is_silent = status.silent_members.contains(node);
-            let is_about_it =
-                |it: &Condition| it.name == Kind::FollowerDiverged.name() && it.subject == node.to_string();
-            if is_late && !is_silent && !status.conditions().iter().any(is_about_it) {
+
+            if is_late && !is_silent {
                 self.behind.entry(server_of(*node)).or_default().push(group);
             }
             if is_late || is_silent {

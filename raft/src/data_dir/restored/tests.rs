@@ -1,5 +1,7 @@
 //! Tests of the directory of a restored cluster's first server.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
@@ -22,13 +24,13 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
     let path = directory.path().join("new");
     let cluster = example(3, "orders").1;
     let predecessor = Predecessor { cluster: 7, free_node: cluster.members.free_node() };
-    let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), &path, predecessor);
+    let begin = || RestoredCluster::begin(&path, predecessor);
     let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
-    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+    assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
     successor
         .add_group(GroupId::METADATA, last, initial_snapshot(SystemState::new(0, 1), Some(&cluster)))
         .unwrap();
-    successor.add_group(GROUP, last, Box::new(|output| output.write_all(b"state"))).unwrap();
+    successor.add_group(GROUP, last, |output| output.write_all(b"state")).unwrap();
     let ids = [EntryId::new(3, 41), EntryId::new(5, 42)];
     let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
     successor.add_entries(GROUP, &entries, &BTreeSet::new()).unwrap();
@@ -52,9 +54,8 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
 #[test]
 fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
     let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
-    let mut successor =
-        RestoredCluster::begin(Arc::new(LocalFileSystem), directory.path(), predecessor).unwrap();
-    successor.add_group(GROUP, EntryId::new(1, 1), Box::new(|_| Ok(()))).unwrap();
+    let mut successor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
+    successor.add_group(GROUP, EntryId::new(1, 1), |_| Ok(())).unwrap();
     let entry = |index, command| {
         let session = SessionId { index: LogIndex(1), nonce: 7 };
         let command = SessionCommand::Apply { session, sequence: index, first_outstanding: 1, command };
@@ -73,7 +74,7 @@ fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
 fn only_the_data_of_an_unfinished_restore_are_cleared() {
     let directory = tempfile::tempdir().unwrap();
     let (path, predecessor) = (directory.path(), Predecessor { cluster: 7, free_node: 4 });
-    let begin = || RestoredCluster::begin(Arc::new(LocalFileSystem), path, predecessor).map(drop);
+    let begin = || RestoredCluster::begin(path, predecessor).map(drop);
     begin().unwrap();
     for name in ["log/old", "backup"] {
         std::fs::write(path.join(name), "").unwrap();
@@ -83,9 +84,9 @@ fn only_the_data_of_an_unfinished_restore_are_cleared() {
 
     // The process has ended just before it could remove the marker.
     IdentityFile::new().write(&LocalFileSystem, path).unwrap();
-    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+    assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
     // A server has used the directory, and lost its identity.
     drop(crate::data_dir::DataDir::open(Arc::new(LocalFileSystem), path).unwrap());
     std::fs::remove_file(path.join("identity")).unwrap();
-    assert!(matches!(begin(), Err(RestoredClusterError::NotEmpty(_))));
+    assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Skip, replicas_for};
 use crate::{
     consensus::{Membership, NodeId},
-    group::{describe_group, replica_on, server_of},
+    group::{MAIN_NAME, describe_group, replica_on, server_of},
 };
 
 /// A group in the placement table.
@@ -60,7 +60,7 @@ impl Placement {
 
     /// Returns the placement of the main group, which has a voter on each server that may have one.
     pub(super) fn everywhere(servers: &BTreeSet<u64>, epoch: u64) -> Self {
-        let mut placement = Self::new(String::new(), &Vec::from_iter(servers.iter().copied()), epoch);
+        let mut placement = Self::new(MAIN_NAME.to_owned(), &Vec::from_iter(servers.iter().copied()), epoch);
         placement.replica_count = Some(u32::MAX);
         placement.begin();
         placement

@@ -47,7 +47,8 @@ impl Host {
             versions: Arc::default(),
             digests: Digests::new(None),
             is_changed: false,
-            comparison: None,
+            last_at_start: crate::LogIndex::ZERO,
+            is_digest_due: false,
         });
         let applied = machine.recover().unwrap();
         (machine, applied)

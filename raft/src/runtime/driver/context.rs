@@ -5,16 +5,13 @@ use slog::Logger;
 use super::contacts::Contacts;
 use crate::{
     consensus::{Config, RawNode, StepError},
-    health::{Conditions, Kind, raise},
+    health::{Conditions, Kind, event, raise},
     runtime::{options::Options, status::Counters},
 };
 
 /// The time without a leader, in election timeouts, after which a node warns. An election may need a second attempt.
 /// And when a cluster starts, the other nodes may still be starting.
 const ELECTION_TIMEOUTS: u64 = 10;
-
-/// The number of ticks between two searches for conditions that have ended by themselves.
-const TICKS_TO_EXPIRE: u64 = 64;
 
 pub(crate) struct Context {
     pub(crate) options: Options,
@@ -24,6 +21,8 @@ pub(crate) struct Context {
     pub(crate) conditions: Conditions,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
     rejected_count: u64,
+    /// The number of applied entries when a leader last lacked committed entries of this node.
+    diverged_at: Option<u64>,
 }
 
 impl Context {
@@ -36,6 +35,7 @@ impl Context {
             counters: Counters::default(),
             conditions,
             rejected_count: 0,
+            diverged_at: None,
         }
     }
 
@@ -54,14 +54,14 @@ impl Context {
     }
 
     /// Raises and clears the conditions that are checked in each tick.
-    pub(super) fn check_conditions(&self, raw: &RawNode, contacts: &Contacts) {
+    pub(super) fn check_conditions(&mut self, raw: &RawNode, contacts: &Contacts) {
         self.check_leader(raw);
+        if self.diverged_at.take_if(|applied| *applied < self.counters.entries_applied).is_some() {
+            self.conditions.clear(Kind::LogDiverged);
+        }
         // A server checks its named groups together, because thousands of them would miss the same member.
         if !self.conditions.is_of_named_group() {
             self.check_silent_members(raw, contacts);
-            if self.counters.ticks.is_multiple_of(TICKS_TO_EXPIRE) {
-                self.conditions.expire();
-            }
         }
     }
 
@@ -70,9 +70,9 @@ impl Context {
     pub(crate) fn check_overload(&mut self, rejected_count: u64) {
         let rejected_count = rejected_count + self.counters.requests_refused;
         if rejected_count > std::mem::replace(&mut self.rejected_count, rejected_count) {
-            raise!(
+            event!(
                 self.conditions,
-                Kind::Overloaded,
+                "overloaded",
                 "this node is overloaded, and has dropped {rejected_count} requests and messages: check whether the \
                  state machine is slow or the machine busy, or have clients send less"
             );
@@ -80,17 +80,14 @@ impl Context {
     }
 
     fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
-        let silent = contacts.silent_members(raw, self);
-        let is_silent =
-            |subject: Option<&str>| silent.iter().any(|member| subject == Some(&member.to_string()));
-        self.conditions.clear_unless(Kind::MemberSilent, is_silent);
-        for member in &silent {
-            raise!(
-                self.conditions.about(member),
-                Kind::MemberSilent,
+        let condition = |member| {
+            let message = format!(
                 "{member} does not answer: check that it is running, and that it and this node can reach each other"
             );
-        }
+            (self.conditions.about(member), Kind::MemberSilent, message)
+        };
+        let silent: Vec<_> = contacts.silent_members(raw, self).into_iter().map(condition).collect();
+        self.conditions.replace(&[Kind::MemberSilent], &silent);
     }
 
     pub(super) fn check_leader(&self, raw: &RawNode) {
@@ -99,50 +96,32 @@ impl Context {
             return;
         }
         let ticks = u32::try_from(ELECTION_TIMEOUTS * self.election_ticks).unwrap_or(u32::MAX);
-        let (kind, membership) =
-            (Kind::NoLeader.after(self.options.tick.saturating_mul(ticks)), raw.membership());
-        if !membership.contains(raw.id()) {
-            raise!(
-                self.conditions,
-                kind,
-                "this node is not a member of its cluster, and hears no leader: add it through another node, or stop \
-                 it";
-                "membership" => %membership
-            );
+        let message = if !raw.membership().contains(raw.id()) {
+            "this node is not a member of its cluster, and hears no leader: add it through another node, or stop it"
         } else if self.counters.messages == 0 {
-            raise!(
-                self.conditions,
-                kind,
-                "there is no leader, and no message from another node has arrived yet: check that the others are \
-                 running, and that they have the right address of this one (if you use `TcpTransport` yourself, also \
-                 that `attach` was called)";
-                "membership" => %membership
-            );
+            "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
+             that they have the right address of this one (if you use `TcpTransport` yourself, also that `attach` was \
+             called)"
         } else {
-            raise!(
-                self.conditions,
-                kind,
-                "there is no leader, so commands are refused: check that a majority of the voters is running, and that \
-                 they can reach each other"; "membership" => %membership
-            );
-        }
+            "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
+             can reach each other"
+        };
+        let conditions = self.conditions.after(self.options.tick.saturating_mul(ticks));
+        raise!(conditions, Kind::NoLeader, "{message}"; "membership" => %raw.membership());
     }
 
     /// Counts a message that the core has refused, and warns about it.
     pub(crate) fn on_wrong_message(&mut self, error: &StepError) {
         self.counters.messages_rejected += 1;
         if let StepError::CommittedDiffers { .. } = error {
+            self.diverged_at = Some(self.counters.entries_applied);
             raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
-        } else if let StepError::FollowerDiffers { from, .. } = error {
-            raise!(
-                self.conditions.about(from),
-                Kind::FollowerDiverged,
-                "a follower refuses the log: {error}"
-            );
+        } else if let StepError::FollowerDiffers { .. } = error {
+            event!(self.conditions, "follower_diverged", "a follower refuses the log: {error}");
         } else {
-            raise!(
+            event!(
                 self.conditions,
-                Kind::InvalidMessage,
+                "invalid_message",
                 "ignored an invalid message: {error}; check that no two nodes have the same id or address";
                 "ignored" => self.counters.messages_rejected
             );

@@ -16,7 +16,7 @@ pub(crate) mod snapshots;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use self::{
     contacts::Contacts,
@@ -244,7 +244,7 @@ impl Driver {
             is_quiesced: false,
             last_heard: self.contacts.last_heard(&self.context),
             silent_members: self.contacts.silent_members(&self.raw, &self.context),
-            addresses: BTreeMap::new(),
+
             guard: self.guards.guard().map(Arc::clone),
             failure: self.dispatch.failure.clone(),
             stopped: None,

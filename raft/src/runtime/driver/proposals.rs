@@ -14,7 +14,7 @@ use crate::{
         Entries, EntryId, EntryKind, Envelope, ForwardId, LogIndex, Message, ProposeError, Proposed, RawNode,
         StateRole, Term,
     },
-    health::{Kind, raise},
+    health::event,
     runtime::{
         applier::machine::Check,
         request::{
@@ -206,9 +206,9 @@ impl Proposals {
             }
             let Err(error) = (self.check)(&proposal.data) else { return true };
             self.unknown += 1;
-            raise!(
+            event!(
                 context.conditions,
-                Kind::CommandUnknown,
+                "command_unknown",
                 "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer version";
                 "refused" => self.unknown
             );

@@ -3,7 +3,7 @@
 mod membership;
 pub(crate) mod status_changes;
 
-use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -303,15 +303,6 @@ impl<S> Handle<S> {
     /// Returns whether the node is quiesced, and has neither failed nor stopped.
     pub(crate) fn is_idle(&self) -> bool {
         self.shared.is_idle()
-    }
-
-    /// Has the status include the addresses of the members. If this is called more than once, the first function is
-    /// used.
-    pub(crate) fn set_addresses(
-        &self,
-        addresses: impl Fn() -> BTreeMap<NodeId, String> + Send + Sync + 'static,
-    ) {
-        self.shared.addresses.get_or_init(|| Box::new(addresses));
     }
 
     /// Adds the metrics that all nodes of the [`Host`](crate::runtime::Host) share.

@@ -6,8 +6,7 @@ use crate::runtime::{shared::Shared, status::NodeStatus};
 
 /// An iterator over the status of a node, with a new item whenever something important has changed: the leader, the
 /// role of this node, the membership, which members are silent, whether the storage is full, and whether the node has
-/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) and
-/// [`Server::status_changes`](crate::Server::status_changes) create one.
+/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) creates one.
 ///
 /// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until there is a
 /// change. If there were several changes since the last call, it returns only the latest status. The last item contains
@@ -24,22 +23,11 @@ use crate::runtime::{shared::Shared, status::NodeStatus};
 pub struct StatusChanges {
     node: Arc<Shared>,
     last: Option<NodeStatus>,
-    /// Returns the status that a server reports, and the changes of its current replica, which may be restarted.
-    server: Option<Box<ServerStatus>>,
 }
 
-type ServerStatus = dyn Fn() -> (NodeStatus, StatusChanges) + Send + Sync;
-
-/// How often a server's status is checked while its replica is being restarted.
-const RESTART_INTERVAL: Duration = Duration::from_millis(100);
-
 impl StatusChanges {
-    pub(crate) fn new(node: Arc<Shared>) -> Self {
-        Self { node, last: None, server: None }
-    }
-
-    pub(crate) fn of_server(server: impl Fn() -> (NodeStatus, Self) + Send + Sync + 'static) -> Self {
-        Self { node: server().1.node, last: None, server: Some(Box::new(server)) }
+    pub(crate) const fn new(node: Arc<Shared>) -> Self {
+        Self { node, last: None }
     }
 
     /// Returns the status if something important has changed since the last call. Does not block.
@@ -47,11 +35,7 @@ impl StatusChanges {
         if self.has_ended() {
             return None;
         }
-        let (status, node) = match self.server.as_ref().map(|server| server()) {
-            Some((status, changes)) => (status, changes.node),
-            None => (self.node.status(), Arc::clone(&self.node)),
-        };
-        self.node = node;
+        let status = self.node.status();
         if self.last.as_ref().is_some_and(|last| !status.differs_from(last)) {
             return None;
         }
@@ -68,18 +52,10 @@ impl Iterator for StatusChanges {
     type Item = NodeStatus;
 
     fn next(&mut self) -> Option<NodeStatus> {
-        loop {
-            let node = Arc::clone(&self.node);
-            let end = node.notifier.wait_for(|| match self.try_next() {
-                None if self.has_ended() => ControlFlow::Break(Some(None)),
-                None if !Arc::ptr_eq(&node, &self.node) => ControlFlow::Break(None),
-                None if node.stop_reason().is_some() => ControlFlow::Continue(RESTART_INTERVAL),
-                None => ControlFlow::Continue(Duration::MAX),
-                change => ControlFlow::Break(Some(change)),
-            });
-            if let Some(change) = end {
-                return change;
-            }
-        }
+        let node = Arc::clone(&self.node);
+        node.notifier.wait_for(|| match self.try_next() {
+            None if !self.has_ended() => ControlFlow::Continue(Duration::MAX),
+            change => ControlFlow::Break(change),
+        })
     }
 }

@@ -1,5 +1,6 @@
 //! The outcome of a command or a query, as the client sees it.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome};
@@ -29,7 +30,8 @@ pub struct Refusal {
 quorate_consensus::debug_as_display!(Refusal, RefusalReason);
 
 /// The reason why a request was not accepted.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+// Servers send the position of a variant, so the order must stay.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RefusalReason {
     /// No leader is known. Try again after an election timeout.
@@ -40,13 +42,6 @@ pub enum RefusalReason {
     /// leadership are never forwarded.
     #[error("another node is the leader: ask there")]
     NotLeader,
-    /// This node is not the leader of the term that was given with the command
-    /// ([`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term)).
-    #[error("this node does not lead term {term}: read the state again, and propose a new command")]
-    TermNotLed {
-        /// The term that was given.
-        term: Term,
-    },
     /// The command is larger than [`Config::max_entry_bytes`](crate::Config::max_entry_bytes).
     #[error("the command has {size} bytes, more than the {max} that max_entry_bytes allows")]
     TooLarge {
@@ -88,18 +83,6 @@ pub enum RefusalReason {
          state machine is stuck"
     )]
     ReadTimeout,
-    /// This change of membership is not possible, or not possible at the moment.
-    #[error("{0}")]
-    ConfChange(ConfChangeError),
-    /// The operation on the membership ended without reaching its goal.
-    #[error("{0}")]
-    Membership(MembershipError),
-    /// This transfer of leadership is not possible.
-    #[error("{0}")]
-    Transfer(TransferError),
-    /// The transfer of leadership has failed. The target may still win an election later.
-    #[error("leadership was not transferred: {0}")]
-    NotTransferred(TransferOutcome),
     /// The node has stopped. [`Handle::stop_reason`](crate::runtime::Handle::stop_reason) returns the reason.
     #[error("this node has stopped: ask another")]
     Stopped,
@@ -116,6 +99,31 @@ pub enum RefusalReason {
         /// The index of the log entry at which it has failed.
         index: u64,
     },
+    // The others do not occur between servers and their clients.
+    /// This node is not the leader of the term that was given with the command
+    /// ([`Handle::propose_in_term`](crate::runtime::Handle::propose_in_term)).
+    #[error("this node does not lead term {term}: read the state again, and propose a new command")]
+    #[serde(skip)]
+    TermNotLed {
+        /// The term that was given.
+        term: Term,
+    },
+    /// This change of membership is not possible, or not possible at the moment.
+    #[error("{0}")]
+    #[serde(skip)]
+    ConfChange(ConfChangeError),
+    /// The operation on the membership ended without reaching its goal.
+    #[error("{0}")]
+    #[serde(skip)]
+    Membership(MembershipError),
+    /// This transfer of leadership is not possible.
+    #[error("{0}")]
+    #[serde(skip)]
+    Transfer(TransferError),
+    /// The transfer of leadership has failed. The target may still win an election later.
+    #[error("leadership was not transferred: {0}")]
+    #[serde(skip)]
+    NotTransferred(TransferOutcome),
 }
 
 /// The reason why it is not known whether a command took effect.

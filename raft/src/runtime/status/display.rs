@@ -1,11 +1,13 @@
 //! Prints a node's status as text: a line for the node, a line for each member, and a line for each condition.
 
+use serde::Serialize as _;
 use std::fmt;
 
-use super::{MemberReport, NodeStatus};
+use super::{MemberStatus, NodeStatus, ReplicaRole};
 use crate::{
-    consensus::{NodeId, Progress, ProgressState, StateRole},
+    consensus::{NodeId, ProgressState, StateRole},
     health::Condition,
+    util::millis,
 };
 
 impl fmt::Display for NodeStatus {
@@ -19,7 +21,15 @@ impl fmt::Display for NodeStatus {
         let quiesced = if self.is_quiesced { ", quiesced" } else { "" };
         write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
-        self.members().iter().try_for_each(|member| write_member(member, f))?;
+        for member in self.members() {
+            write!(f, "\n  {}: {}", member.id, member.role)?;
+            member
+                .matched
+                .iter()
+                .try_for_each(|matched| write!(f, ", {} behind", last.0.saturating_sub(*matched)))?;
+            member.last_heard_ms.iter().try_for_each(|time| write!(f, ", heard {time} ms ago"))?;
+            member.state().iter().try_for_each(|state| write!(f, ", {state}"))?;
+        }
         self.conditions().iter().try_for_each(|condition| write!(f, "\n  ! {condition}"))
     }
 }
@@ -27,43 +37,41 @@ impl fmt::Display for NodeStatus {
 impl NodeStatus {
     /// Returns the members of the cluster, as this node sees them.
     #[must_use]
-    pub fn members(&self) -> Vec<MemberReport> {
+    pub fn members(&self) -> Vec<MemberStatus> {
         self.core.membership.members().map(|member| self.member(member)).collect()
     }
 
-    fn member(&self, member: NodeId) -> MemberReport {
+    fn member(&self, id: NodeId) -> MemberStatus {
         let core = &self.core;
-        let heard = self.last_heard.iter().find(|(node, _)| *node == member);
-        let progress = core.progress.iter().find(|(node, _)| *node == member).map(|(_, progress)| progress);
-        let (matched, state) = if member == core.id {
-            // A leader counts its own copy of an entry only when that is durable.
-            ((core.role == StateRole::Leader).then_some(core.durable), "this node")
-        } else if self.silent_members.contains(&member) {
-            (progress.map(|progress| progress.matched), "silent")
-        } else {
-            (progress.map(|progress| progress.matched), progress.map_or("", describe_state))
-        };
-        MemberReport {
-            node: member.0,
-            address: self.addresses.get(&member).cloned().unwrap_or_default(),
-            role: self.role_of(member).to_owned(),
-            matched: matched.map(|matched| matched.0),
-            behind: matched.map(|matched| core.last_index.0.saturating_sub(matched.0)),
-            last_heard_ms: heard.map(|(_, time)| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)),
-            state: state.to_owned(),
+        let progress = core.progress.iter().find(|(node, _)| *node == id && id != core.id).map(|(_, it)| it);
+        // A leader counts its own copy of an entry only when that is durable.
+        let own = (id == core.id && core.role == StateRole::Leader).then_some(core.durable);
+        MemberStatus {
+            id,
+            role: self.role_of(id),
+            matched: progress.map(|it| it.matched).or(own).map(|index| index.0),
+            progress: progress.map(|it| it.state),
+            last_heard_ms: self
+                .last_heard
+                .iter()
+                .find(|(node, _)| *node == id)
+                .map(|(_, time)| millis(*time)),
+            is_silent: self.silent_members.contains(&id),
         }
     }
 
-    fn role_of(&self, member: NodeId) -> &'static str {
-        let voters = &self.core.membership.voters;
-        if self.core.leader == Some(member) {
-            "leader"
-        } else if voters.incoming.contains(member) {
-            "voter"
-        } else if voters.outgoing.contains(member) {
-            "leaving"
-        } else {
-            "learner"
+    /// Returns the role of a member, or of this node.
+    pub(crate) fn role_of(&self, member: NodeId) -> ReplicaRole {
+        let (core, is_own) = (&self.core, member == self.core.id);
+        match member {
+            _ if is_own && self.stopped.is_some() => ReplicaRole::Stopped,
+            _ if is_own && matches!(core.role, StateRole::Candidate | StateRole::PreCandidate) => {
+                ReplicaRole::Candidate
+            }
+            _ if core.leader == Some(member) => ReplicaRole::Leader,
+            _ if core.membership.voters.incoming.contains(member) => ReplicaRole::Follower,
+            _ if core.membership.voters.outgoing.contains(member) => ReplicaRole::Leaving,
+            _ => ReplicaRole::Learner,
         }
     }
 
@@ -75,23 +83,21 @@ impl NodeStatus {
     }
 }
 
-/// Leaves out what this node does not know.
-fn write_member(member: &MemberReport, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let parts = [
-        Some(member.role.clone()),
-        Some(member.address.clone()),
-        member.behind.map(|behind| format!("{behind} behind")),
-        member.last_heard_ms.map(|time| format!("heard {time} ms ago")),
-        Some(member.state.clone()),
-    ];
-    let known: Vec<_> = parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-    write!(f, "\n  {}: {}", NodeId(member.node), known.join(", "))
+impl MemberStatus {
+    /// Says in words what the leader does for this member, if this is the view of the leader.
+    #[must_use]
+    pub fn state(&self) -> Option<&'static str> {
+        Some(match self.progress? {
+            _ if self.is_silent => "silent",
+            ProgressState::Probe => "probing",
+            ProgressState::Replicate => "replicating",
+            ProgressState::Snapshot => "receiving a snapshot",
+        })
+    }
 }
 
-fn describe_state(progress: &Progress) -> &'static str {
-    match progress.state {
-        ProgressState::Probe => "probing",
-        ProgressState::Replicate => "replicating",
-        ProgressState::Snapshot => "receiving a snapshot",
+impl fmt::Display for ReplicaRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }

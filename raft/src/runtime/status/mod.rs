@@ -4,13 +4,14 @@ pub(crate) mod display;
 pub(crate) mod failure;
 pub(crate) mod metrics;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
+    ProgressState,
     consensus::{Membership, NodeId, StateRole, Status},
     health::Conditions,
     state_machine::SessionUsage,
@@ -20,9 +21,9 @@ use crate::{
 ///
 /// ```text
 /// n1 (leader, term 7): log up to 1210, committed 1204, applied 1204
-///   n1: leader, 10.0.0.1:7000, 0 behind, this node
-///   n2: voter, 10.0.0.2:7000, 6 behind, heard 0 ms ago, replicating
-///   n3: voter, 10.0.0.3:7000, 900 behind, heard 12500 ms ago, silent
+///   n1: leader, 0 behind
+///   n2: follower, 6 behind, heard 0 ms ago, replicating
+///   n3: follower, 900 behind, heard 12500 ms ago, silent
 ///   ! n3 does not answer: check that it is running, and that it and this node can reach each other
 /// ```
 ///
@@ -60,9 +61,6 @@ pub struct NodeStatus {
     /// The members from which this leader has received nothing for two election timeouts. Empty if the node is not the
     /// leader.
     pub silent_members: Vec<NodeId>,
-    /// The addresses of the members. Only a [`Server`](crate::Server) knows them. For a node that was started by
-    /// itself, this is empty.
-    pub addresses: BTreeMap<NodeId, String>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
     /// Why this replica of a [`Server`](crate::Server) no longer applies commands. `core.applied` then also counts the entries
@@ -109,27 +107,44 @@ pub struct Counters {
     pub snapshots_restored: u64,
 }
 
-/// A member of a cluster, as one of its nodes sees it. [`NodeStatus::members`] returns these.
+/// A member of a group, as one of its nodes sees it. [`NodeStatus::members`] returns these.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct MemberReport {
-    /// The member's id, for example 3 for `n3`.
-    pub node: u64,
-    /// The member's address. Empty if it is not known.
-    pub address: String,
-    /// `leader`, `voter`, `learner`, or `leaving` for a voter that is being removed.
-    pub role: String,
+pub struct MemberStatus {
+    /// The id of the member. In a [`ReplicaStatus`](crate::admin::ReplicaStatus), it is that of its server.
+    pub id: NodeId,
+    /// Its role.
+    pub role: ReplicaRole,
     /// The index up to which the member's log is known to be equal to the leader's. Only a leader knows it.
     pub matched: Option<u64>,
-    /// How many entries the member is behind. Only a leader knows it.
-    pub behind: Option<u64>,
+    /// How the leader sends entries to the member. Only a leader knows it, and only of the others.
+    pub progress: Option<ProgressState>,
     /// The time since the node last received a message from this member, in milliseconds. `None` for the node itself,
     /// and if there never was a message.
     pub last_heard_ms: Option<u64>,
-    /// What the leader is doing for this member: `replicating`, `probing`, or `receiving a snapshot`. It is `silent` if
-    /// the member does not answer, and `this node` for the node itself. Otherwise it is empty.
-    pub state: String,
+    /// Whether the member is one of the [silent ones](NodeStatus::silent_members).
+    pub is_silent: bool,
+}
+
+/// What a replica does in its group. It prints in lower case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ReplicaRole {
+    /// It leads.
+    Leader,
+    /// It votes.
+    #[default]
+    Follower,
+    /// It asks for votes or pre-votes.
+    Candidate,
+    /// It votes, but is being removed or demoted.
+    Leaving,
+    /// It has no vote.
+    Learner,
+    /// It has stopped, or is being restarted.
+    Stopped,
 }
 
 impl NodeStatus {

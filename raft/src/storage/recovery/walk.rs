@@ -18,7 +18,7 @@ use super::window::Window;
 use crate::{
     consensus::EntryId,
     group::GroupId,
-    health::{Conditions, Kind, raise},
+    health::{Conditions, event},
     storage::{
         describe_entries,
         error::{Damage, OpenError},
@@ -322,9 +322,9 @@ impl Findings {
     /// Tells the operator that records are restored.
     pub(in crate::storage) fn report(&self, conditions: &Conditions) {
         let path = self.segment.path.display();
-        raise!(
+        event!(
             conditions,
-            Kind::DataRepaired,
+            "data_repaired",
             "records in {path} were damaged, and are written again; if this happens again, replace the disk"
         );
     }

@@ -1,7 +1,7 @@
 //! Warns operators when the disk is almost full. When it is full, the cluster can no longer accept commands.
 
 use crate::{
-    health::{Kind, raise},
+    health::{Kind, event, raise},
     storage::{error::OpenError, shared::Shared},
 };
 
@@ -11,9 +11,9 @@ const SEGMENTS_MIN: u64 = 8;
 impl Shared {
     /// Warns that an old file of the log could not be deleted. The log tries again when it is opened the next time.
     pub(crate) fn record_leftover(&self, error: &OpenError) {
-        raise!(
+        event!(
             self.conditions,
-            Kind::FileNotDeleted,
+            "file_not_deleted",
             "cannot delete an old file of the log, which uses disk space until this server is restarted: {error}"
         );
     }

@@ -1,6 +1,6 @@
 //! A backup saves the groups that work, and names the others.
 
-use quorate::backup;
+use quorate::recovery::Backup;
 
 use super::*;
 
@@ -9,10 +9,10 @@ fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Serv
     let file = site.data.path().join("backup");
     assert_refused(server.backup(&file).wait(PATIENCE), "is incomplete");
     assert_refused(site.admin().backup(&file, |_| {}).wait(PATIENCE), "backup.incomplete is incomplete");
-    let restore = |backup: backup::Backup| backup.restore(site.data.path().join("3"), |_| {});
-    let refused = restore(backup::Backup::open(&file).unwrap()).unwrap_err().to_string();
+    let restore = |backup: Backup| backup.restore(site.data.path().join("3"), |_| {});
+    let refused = restore(Backup::open(&file).unwrap()).unwrap_err().to_string();
     assert!(refused.contains("lacks groups") && refused.contains("has failed"), "{refused}");
-    let manifest = restore(backup::Backup::open(&file).unwrap().accept_loss()).unwrap();
+    let manifest = restore(Backup::open(&file).unwrap().accept_loss()).unwrap();
     (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
 }
 
@@ -43,7 +43,7 @@ fn the_named_groups_are_saved_although_the_main_group_has_failed() {
     poison(&servers[0]);
 
     let (missing, restored) = back_up_and_restore(&site, &servers[0]);
-    assert_eq!(missing, [""]);
+    assert_eq!(missing, ["main"]);
     assert_eq!([numbers(&restored), numbers(&group(&restored, "good"))], [vec![], vec![8]]);
 }
 
@@ -56,6 +56,6 @@ fn a_server_whose_replica_has_failed_takes_the_state_from_another_one() {
 
     let file = site.data.path().join("backup");
     servers[0].backup(&file).wait(PATIENCE).unwrap();
-    backup::Backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
+    Backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
     assert_eq!(numbers(&site.start(3, BUGGY)), [POISON]);
 }

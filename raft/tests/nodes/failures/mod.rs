@@ -10,7 +10,7 @@ use std::{thread, time::Duration};
 
 use quorate::{
     Consistency, Group, Replicated, Server, ServerBuilder,
-    client::{Admin, OperationError},
+    client::{Admin, AdminError},
     runtime::{Failure, RefusalReason, UnknownReason},
     typed::{CallError, State},
 };
@@ -92,7 +92,7 @@ impl Site {
         Admin::builder(&self.addresses[..3]).secret(secret()).timeout(PATIENCE).connect()
     }
 
-    fn skip(&self, group: Option<&str>, index: u64) -> Result<(), OperationError> {
+    fn skip(&self, group: Option<&str>, index: u64) -> Result<(), AdminError> {
         self.admin().skip(group, index).wait(PATIENCE)
     }
 }
@@ -128,7 +128,7 @@ fn poison(group: &Group<List>) -> u64 {
 }
 
 #[track_caller]
-fn assert_refused(end: Result<(), OperationError>, reason: &str) {
+fn assert_refused(end: Result<(), AdminError>, reason: &str) {
     let error = end.unwrap_err();
-    assert!(matches!(&error, OperationError::Refused(text) if text.contains(reason)), "{error}");
+    assert!(matches!(&error, AdminError::Refused(text) if text.contains(reason)), "{error}");
 }

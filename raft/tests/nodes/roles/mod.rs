@@ -8,7 +8,7 @@ use std::{fs, path::Path};
 
 use quorate::{
     Client, Server, ServerBuilder, TcpOptions,
-    client::ConnectionBuilder,
+    client::ClientBuilder,
     internals::{RawClient, Verdict},
     transport::tcp::{Role, Secret, Tls},
 };
@@ -73,9 +73,9 @@ fn start(builder: ServerBuilder<Words>) -> Server<Words> {
     server
 }
 
-fn with<T>(builder: ConnectionBuilder<T>, credential: TcpOptions) -> ConnectionBuilder<T> {
-    let builder = credential.secret.into_iter().fold(builder, ConnectionBuilder::secret);
-    credential.tls.into_iter().fold(builder, ConnectionBuilder::tls).timeout(PATIENCE)
+fn with<T>(builder: ClientBuilder<T>, credential: TcpOptions) -> ClientBuilder<T> {
+    let builder = credential.secret.into_iter().fold(builder, ClientBuilder::secret);
+    credential.tls.into_iter().fold(builder, ClientBuilder::tls).timeout(PATIENCE)
 }
 
 fn connect(address: &str, credential: TcpOptions) -> std::io::Result<RawClient> {

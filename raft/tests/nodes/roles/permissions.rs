@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate::{
     LogIndex,
-    client::{Admin, OperationError},
+    client::{Admin, AdminError},
     internals::sessions::{SessionCommand, SessionId},
     typed::CallError,
 };
@@ -242,7 +242,7 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
             admin.backup(data.path().join("backup"), |_| ()).wait(PATIENCE).err(),
             client.transfer("n1").wait(PATIENCE).err(),
         ];
-        assert_eq!(errors[..], vec![Some(OperationError::Refused(forbidden.to_string())); 7]);
+        assert_eq!(errors[..], vec![Some(AdminError::Refused(forbidden.to_string())); 7]);
 
         let admin = with(Admin::builder([&address]), credential(Role::Admin)).connect();
         assert!(admin.reports().unwrap()[0].report.is_ok() && !admin.verify().unwrap()[0].differs());

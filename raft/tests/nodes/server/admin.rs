@@ -1,6 +1,6 @@
 //! A cluster that is looked after from outside.
 
-use quorate::client::{Admin, OperationError};
+use quorate::client::{Admin, AdminError};
 
 use super::*;
 
@@ -109,7 +109,7 @@ fn admin_says_at_once_why_no_server_can_help() {
     let lonely = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     let trouble = |admin: Admin| {
         let (reports, operation) = (admin.reports(), admin.transfer("n1").wait(PATIENCE));
-        let (Err(OperationError::Unreachable(reports)), Err(OperationError::Unreachable(operation))) =
+        let (Err(AdminError::Unreachable(reports)), Err(AdminError::Unreachable(operation))) =
             (reports, operation)
         else {
             panic!("a server has helped");
@@ -122,6 +122,6 @@ fn admin_says_at_once_why_no_server_can_help() {
     assert!(refused.contains("secret"), "{refused}");
     let alone = trouble(admin(&addresses[1..]));
     assert!(alone.matches("nobody answers there").count() == 2, "{alone}");
-    assert!(matches!(admin(&addresses).remove("n1").wait(PATIENCE), Err(OperationError::Refused(_))));
+    assert!(matches!(admin(&addresses).remove("n1").wait(PATIENCE), Err(AdminError::Refused(_))));
     drop(lonely);
 }

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, atomic::AtomicU64};
 
 use quorate::{
     Group,
-    backup::{Backup, Manifest, Progress},
     client::Admin,
+    recovery::{Backup, Manifest},
 };
 
 use super::{repeated::Repeated, *};
@@ -43,19 +43,18 @@ fn a_new_cluster_goes_on_with_a_backup() {
     servers[1].call(add("too late")).unwrap();
     let open = || Backup::open(&path).unwrap();
     let backup = open().verify().unwrap();
-    assert_eq!(names(&backup), ["(metadata)", "", "orders", "payments"]);
+    assert_eq!(names(&backup), ["(metadata)", "main", "orders", "payments"]);
     assert_eq!(backup.servers.values().cloned().collect::<Vec<_>>(), old[..]);
 
     // A restore that fails in the middle can be repeated.
     let into = directory(data.path(), &addresses[3]);
-    let fail = |at: Progress| assert!(at.groups < 3, "the restore is interrupted");
+    let bytes: u64 = backup.groups.iter().map(|group| group.bytes).sum();
+    let fail = move |read: u64| assert!(read < bytes, "the restore is interrupted");
     assert!(thread::scope(|scope| scope.spawn(|| open().restore(&into, fail)).join()).is_err());
 
     let (progress, seen) = std::sync::mpsc::channel();
     open().restore(directory(data.path(), &addresses[3]), move |at| progress.send(at).unwrap()).unwrap();
-    let last = seen.iter().last().unwrap();
-    assert_eq!(last.groups, 4);
-    assert_eq!(last.bytes, backup.groups.iter().map(|group| group.bytes).sum::<u64>());
+    assert_eq!(seen.iter().last(), Some(bytes));
     let again = open().restore(directory(data.path(), &addresses[3]), |_| {}).unwrap_err().to_string();
     assert!(again.contains("is not empty"), "{again}");
 
@@ -102,7 +101,7 @@ fn a_program_without_a_server_takes_a_backup_and_goes_on_if_a_server_fails() {
     operation.wait(PATIENCE).unwrap();
     assert!(failing.lock().unwrap().is_none());
     let backup = Backup::open(&path).unwrap().verify().unwrap();
-    assert_eq!(names(&backup), ["(metadata)", "", "orders"]);
+    assert_eq!(names(&backup), ["(metadata)", "main", "orders"]);
     let bytes: u64 = backup.groups.iter().map(|group| group.bytes).sum();
     assert!(bytes > 3 << 20 && bytes == taken.load(Ordering::Relaxed), "{bytes}");
 }
@@ -123,5 +122,5 @@ fn a_group_that_is_removed_meanwhile_is_left_out() {
     assert!(!path.exists());
     servers[1].remove_group("lost").wait(PATIENCE).unwrap();
     operation.wait(PATIENCE).unwrap();
-    assert_eq!(names(&Backup::open(&path).unwrap().verify().unwrap()), ["(metadata)", "", "orders"]);
+    assert_eq!(names(&Backup::open(&path).unwrap().verify().unwrap()), ["(metadata)", "main", "orders"]);
 }

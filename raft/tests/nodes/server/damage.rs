@@ -5,10 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use quorate::{
-    client::Group,
-    recovery::{Plan, inspect},
-};
+use quorate::{client::Group, recovery::RecoveryPlan};
 use serde_json::{Value, json};
 
 use super::{
@@ -188,7 +185,7 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
 
     drop(one);
     let new = data.path().join("new");
-    Plan::of(vec![inspect(path(0)).unwrap()]).unwrap().execute(&new, |_, _| ()).unwrap();
+    RecoveryPlan::of([path(0)]).unwrap().execute(&new, |_, _| ()).unwrap();
     let recovered = Server::open(new).start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!(recovered.read(|words| words.0["only on n1"]).unwrap(), 20);
 }

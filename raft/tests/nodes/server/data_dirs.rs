@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use quorate::{backup, recovery};
+use quorate::recovery::{Backup, RecoveryPlan};
 
 use super::*;
 use crate::log::Log;
@@ -178,11 +178,8 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     fs::write(file.with_extension("unfinished"), "").unwrap();
     servers[0].backup(&file).wait(PATIENCE).unwrap();
     drop(servers);
-    backup::Backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
-    recovery::Plan::of(vec![recovery::inspect(&first).unwrap()])
-        .unwrap()
-        .execute(&recovered, |_, _| ())
-        .unwrap();
+    Backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
+    RecoveryPlan::of([&first]).unwrap().execute(&recovered, |_, _| ()).unwrap();
     for path in [&restored, &recovered] {
         let server = server_in(path, &addresses[0]).start(Words::default()).unwrap().with_timeout(PATIENCE);
         assert_eq!(server.call(add("a")), Ok(2));

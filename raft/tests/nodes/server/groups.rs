@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate::{
-    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, client::OperationError,
+    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, client::AdminError,
     typed::CallError,
 };
 use slog::{Discard, Logger, o};
@@ -128,7 +128,7 @@ fn a_group_that_was_removed_and_created_anew_has_nothing_of_the_old_one() {
     wait_until("the other server knows that the group was removed", || is_removed(&old[1].call(add("a"))));
     assert!(is_removed(&old[0].call(add("a"))));
     let error = servers[0].remove_group("orders").wait(PATIENCE);
-    assert_eq!(error, Err(OperationError::Refused("there is no group orders".to_owned())));
+    assert_eq!(error, Err(AdminError::Refused("there is no group orders".to_owned())));
     let new = start_group(&servers, "orders");
     assert_ne!(new[0].id(), old[0].id());
     assert_eq!(new[0].call(add("a")).unwrap(), 1);
@@ -159,7 +159,7 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
     for (old, new) in [(moving, free), (free, moving)] {
         let mut operation = groups[0].move_replica(&addresses[old], &addresses[new]);
         // Use the group on all servers, including those whose replicas are being created or removed.
-        while let Err(OperationError::InProgress(_)) = operation.wait(Duration::from_millis(20)) {
+        while let Err(AdminError::InProgress(_)) = operation.wait(Duration::from_millis(20)) {
             for group in &groups {
                 calls += 1;
                 assert_eq!(group.call(add("a")).unwrap(), calls);
@@ -313,7 +313,7 @@ fn a_server_that_was_away_begins_again_with_another_replica() {
     assert_eq!(groups[1].call(add("a")).unwrap(), 2);
     let mut back = groups[0].move_replica(&addresses[0], &addresses[3]);
     thread::sleep(Duration::from_millis(300));
-    assert!(matches!(back.wait(Duration::ZERO), Err(OperationError::InProgress(_))));
+    assert!(matches!(back.wait(Duration::ZERO), Err(AdminError::InProgress(_))));
 
     let again = server(data.path(), &addresses[3]).start(Words::default()).unwrap();
     let group = place(&again);

@@ -5,7 +5,7 @@ mod learners;
 
 use quorate::{
     NodeId,
-    client::{Admin, OperationError},
+    client::{Admin, AdminError},
     runtime::StopReason,
 };
 
@@ -138,7 +138,7 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     for mut promotion in [first.promote(&addresses[1]), admin.promote(&addresses[1])] {
         wait_until(
             "the operation says what it waits for",
-            || matches!(promotion.wait(Duration::ZERO), Err(OperationError::InProgress(text)) if text.contains("the group payments must have a replica")),
+            || matches!(promotion.wait(Duration::ZERO), Err(AdminError::InProgress(text)) if text.contains("the group payments must have a replica")),
         );
     }
     second.stop().unwrap();
@@ -196,13 +196,11 @@ fn a_replacement_that_is_cancelled_leaves_the_old_server_in_the_cluster() {
         server(data.path(), &addresses[3]).join(&addresses[0]).learner().start(Words::default()).unwrap();
     let mut replace = servers[0].replace(&addresses[2], &addresses[3]);
     wait_until("the new server lacks the group", || match replace.wait(Duration::ZERO) {
-        Err(OperationError::InProgress(text)) => {
-            text.contains("n4 says: the group orders must have a replica")
-        }
+        Err(AdminError::InProgress(text)) => text.contains("n4 says: the group orders must have a replica"),
         end => panic!("{end:?}"),
     });
     servers[0].remove(&addresses[3]).wait(PATIENCE).unwrap();
-    assert!(matches!(replace.wait(PATIENCE), Err(OperationError::Refused(_))));
+    assert!(matches!(replace.wait(PATIENCE), Err(AdminError::Refused(_))));
     assert_eq!((servers[0].addresses().len(), voters(&servers[0])), (3, 3));
 }
 

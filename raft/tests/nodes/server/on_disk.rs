@@ -5,8 +5,8 @@ mod reads;
 use std::{collections::BTreeMap, fs, io::Read};
 
 use quorate::{
-    Group, GroupId, backup,
-    recovery::{Plan, inspect},
+    Group, GroupId,
+    recovery::{Backup, RecoveryPlan},
     typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 
@@ -121,18 +121,19 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     servers.iter().for_each(|server| server.stop().unwrap());
     [0, 1].iter().for_each(|lost| fs::remove_dir_all(path(*lost)).unwrap());
 
-    let found = inspect(path(2)).unwrap();
-    let text = found.to_string();
-    assert!(text.contains("early") && text.contains("late") && found.damage().is_none(), "{text}");
+    let plan = RecoveryPlan::of([path(2)]).unwrap();
+    let text = plan.to_string();
+    assert!(text.contains("early") && text.contains("late") && !text.contains("damaged"), "{text}");
     let new = data.path().join("new");
     let states = path(2).join("states");
     fs::rename(&states, data.path().join("states")).unwrap();
-    let without_states = Plan::of(vec![inspect(path(2)).unwrap()]).unwrap();
-    let lost = without_states.lost().iter().filter(|lost| lost.reason.contains("is damaged in"));
-    assert!(lost.map(|lost| &lost.name).eq(["", "early"]) && without_states.has_loss(), "{without_states}");
+    let without_states = RecoveryPlan::of([path(2)]).unwrap();
+    let text = without_states.to_string();
+    let lost = text.lines().filter_map(|line| line.split_once(" is lost: its snapshot or the beginning"));
+    assert!(lost.map(|(group, _)| group).eq(["  ! the main group", "  ! the group early"]), "{text}");
+    assert!(without_states.has_loss(), "{text}");
     fs::rename(data.path().join("states"), &states).unwrap();
-    let plan = Plan::of(vec![found]).unwrap();
-    assert!(plan.lost().is_empty(), "{plan}");
+    assert!(!plan.has_loss(), "{plan}");
     plan.execute(&new, |_, _| ()).unwrap();
     let first = start(builder(&new, &addresses[2]));
     assert_eq!(first.read(count).unwrap(), 100);
@@ -163,7 +164,7 @@ fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
     ["word", "damaged", "word"].iter().for_each(|word| assert!(server.call(add(word)).is_ok()));
     drop(server);
     data_dirs::damage_entry(&old, "damaged");
-    Plan::of(vec![inspect(&old).unwrap()]).unwrap().accept_loss().execute(&new, |_, _| ()).unwrap();
+    RecoveryPlan::of([&old]).unwrap().accept_loss().execute(&new, |_, _| ()).unwrap();
     let [first, second] = free_addresses();
     let server = start(server_in(&new, &first));
     assert_eq!(server.call(add("word")).unwrap(), 3, "the state was synced when the server stopped");
@@ -184,7 +185,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_with_a_backup() {
     }
     let file = data.path().join("cluster.backup");
     old.backup(&file).wait(PATIENCE).unwrap();
-    backup::Backup::open(&file).unwrap().restore(path(1), |_| {}).unwrap();
+    Backup::open(&file).unwrap().restore(path(1), |_| {}).unwrap();
     let new = start(builder(&path(1), &addresses[1]));
     assert_eq!(new.read(count).unwrap(), 100);
     assert_eq!(group(&new, "orders").call(add("word")).unwrap(), 101);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use quorate::recovery::{Plan, RecoveryError, inspect};
+use quorate::recovery::{RecoveryError, RecoveryPlan};
 
 use super::{
     data_dirs::{copy, damage_entry, edit, find_in_log},
@@ -33,8 +33,8 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// The plan with what these servers have left.
-fn plan(data: &Path, survivors: &[String]) -> Result<Plan, RecoveryError> {
-    Plan::of(survivors.iter().map(|address| inspect(directory(data, address)).unwrap()).collect())
+fn plan(data: &Path, survivors: &[String]) -> Result<RecoveryPlan, RecoveryError> {
+    RecoveryPlan::of(survivors.iter().map(|address| directory(data, address)))
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn one_of_three_servers_goes_on_as_a_successor_which_the_others_join() {
     addresses[..2].iter().for_each(|lost| fs::remove_dir_all(directory(data.path(), lost)).unwrap());
 
     let plan = plan(data.path(), &addresses[2..]).unwrap();
-    assert!(plan.lost().is_empty() && !plan.has_majority());
+    assert!(!plan.has_loss() && !plan.has_majority());
     let text = plan.to_string();
     assert!(text.contains("words") && text.contains("only n1 n2 had them"), "{text}");
     let new = data.path().join("new");
@@ -126,18 +126,22 @@ fn cluster_with_keys(data: &Path) -> [PathBuf; 3] {
 }
 
 /// Returns the plan for copies of the directories after `damage`.
-fn plan_after<const N: usize>(data: &Path, from: [&PathBuf; N], damage: impl FnOnce(&[PathBuf; N])) -> Plan {
+fn plan_after<const N: usize>(
+    data: &Path,
+    from: [&PathBuf; N],
+    damage: impl FnOnce(&[PathBuf; N]),
+) -> RecoveryPlan {
     let copies = from.map(|directory| {
         let to = tempfile::tempdir_in(data).unwrap().keep();
         copy(directory, &to);
         to
     });
     damage(&copies);
-    Plan::of(copies.map(|copy| inspect(copy).unwrap()).into()).unwrap()
+    RecoveryPlan::of(copies).unwrap()
 }
 
 /// Executes a plan, and checks that the new cluster has exactly the first `count` keys.
-fn expect_keys(plan: &Plan, count: usize) {
+fn expect_keys(plan: &RecoveryPlan, count: usize) {
     let new = tempfile::tempdir().unwrap();
     plan.execute(new.path(), |_, _| ()).unwrap();
     let server = server_in(new.path(), "127.0.0.1:0").start(Words::default()).unwrap().with_timeout(PATIENCE);
@@ -174,9 +178,9 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
     assert!(!plan.has_majority() && plan.to_string().contains("has lost its identity"), "{plan}");
     expect_keys(&plan, KEYS.0);
 
-    assert!(plan_after(data, [three, two], |_| ()).choices()[0].missing.is_empty());
-    let twice = Plan::of(vec![inspect(one).unwrap(), inspect(one).unwrap()]);
-    assert!(matches!(twice, Err(RecoveryError::SameServer { .. })), "{twice:?}");
+    assert!(plan_after(data, [three, two], |_| ()).groups()[0].missing.is_empty());
+    let twice = RecoveryPlan::of([one, one]);
+    assert!(matches!(twice, Err(RecoveryError::SameServer(..))), "{twice:?}");
 }
 
 #[test]
@@ -243,8 +247,7 @@ fn the_directory_of_a_running_server_is_not_recovered() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     server.call(add("a")).unwrap();
-    let running = inspect(directory(data.path(), &addresses[0])).unwrap();
-    let plan = Plan::of(vec![running]).unwrap();
+    let plan = RecoveryPlan::of([directory(data.path(), &addresses[0])]).unwrap();
     let in_use = plan.execute(data.path().join("new"), |_, _| ());
     assert!(matches!(in_use, Err(RecoveryError::InUse(_))), "{in_use:?}");
     server.stop().unwrap();
@@ -252,8 +255,5 @@ fn the_directory_of_a_running_server_is_not_recovered() {
 
     let elsewhere = data.path().join("elsewhere");
     fs::rename(directory(data.path(), &addresses[0]), &elsewhere).unwrap();
-    Plan::of(vec![inspect(elsewhere).unwrap()])
-        .unwrap()
-        .execute(data.path().join("newer"), |_, _| ())
-        .unwrap();
+    RecoveryPlan::of([elsewhere]).unwrap().execute(data.path().join("newer"), |_, _| ()).unwrap();
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::client::OperationError;
+use quorate::client::AdminError;
 
 use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
 use crate::{
@@ -83,7 +83,7 @@ impl Operators {
         let attempt = if via == Via::Server {
             let (process, program) = (running.process.clone(), running.output.lock().program.clone());
             let task = process.spawn("operator", move || {
-                program.upgrade().ok_or(OperationError::Aborted)?.administer(group, &request)
+                program.upgrade().ok_or(AdminError::Aborted)?.administer(group, &request)
             });
             Attempt { task, process, host: Some(at), began, backup }
         } else {
@@ -108,13 +108,13 @@ impl Operators {
     /// Handles the end of an attempt. Returns the job if it must be repeated.
     fn end_attempt(&mut self, hosts: &mut Hosts, mut job: Job, attempt: Attempt) -> Option<Job> {
         let Attempt { task, process, host, began, backup } = attempt;
-        let result = task.join().unwrap_or(Err(OperationError::Aborted));
+        let result = task.join().unwrap_or(Err(AdminError::Aborted));
         if host.is_none() {
             process.kill();
         }
         let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         self.context.note(format!("{:?}: {text}", job.goal));
-        let is_refused = matches!(result, Err(OperationError::Refused(_)));
+        let is_refused = matches!(result, Err(AdminError::Refused(_)));
         self.refusals += u64::from(is_refused);
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= hosts.last_action);
         let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{client::OperationError, runtime::Failure};
+use quorate::{client::AdminError, runtime::Failure};
 
 use super::{AdminTask, Operators};
 use crate::{
@@ -210,7 +210,7 @@ impl FailureOperator {
             hosts.disturb();
         }
         if let Some(((process, task), number)) = self.task.take_if(|((_, task), _)| task.is_finished()) {
-            let end = task.join().unwrap_or(Err(OperationError::Aborted));
+            let end = task.join().unwrap_or(Err(AdminError::Aborted));
             process.kill();
             self.on_operation_ended(hosts, number, &end);
             self.due = now + 2 * STATUS_INTERVAL;
@@ -278,14 +278,9 @@ impl FailureOperator {
         self.task = Some((task, number));
     }
 
-    fn on_operation_ended(
-        &mut self,
-        hosts: &mut Hosts,
-        number: Option<u64>,
-        end: &Result<(), OperationError>,
-    ) {
+    fn on_operation_ended(&mut self, hosts: &mut Hosts, number: Option<u64>, end: &Result<(), AdminError>) {
         self.context.note(format!("the handling of a failure has ended: {end:?}"));
-        let refusal = if let Err(OperationError::Refused(text)) = end { text.as_str() } else { "" };
+        let refusal = if let Err(AdminError::Refused(text)) = end { text.as_str() } else { "" };
         if refusal.contains("only commands can be skipped")
             || (number.is_none() && refusal.contains("has applied"))
         {

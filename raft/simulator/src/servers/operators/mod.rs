@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use quorate::{
     GroupId,
-    client::{Admin, OperationError},
+    client::{Admin, AdminError},
     server::GroupOverview,
 };
 
@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// An operator's program, while it runs.
-pub(super) type AdminTask<T> = (Process, Task<Result<T, OperationError>>);
+pub(super) type AdminTask<T> = (Process, Task<Result<T, AdminError>>);
 
 /// The operators, with their operations in progress.
 pub(super) struct Operators {
@@ -94,7 +94,7 @@ struct Job {
 
 struct Attempt {
     /// Returns whether replicas are known to be moving when the operation is done.
-    task: Task<Result<bool, OperationError>>,
+    task: Task<Result<bool, AdminError>>,
     process: Process,
     /// The host of the server that runs it, unless an `Admin` does.
     host: Option<usize>,
@@ -228,12 +228,12 @@ impl Operators {
     pub(super) fn start_admin<T: Send + 'static>(
         &self,
         hosts: &Hosts,
-        run: impl FnOnce(Admin) -> Result<T, OperationError> + Send + 'static,
+        run: impl FnOnce(Admin) -> Result<T, AdminError> + Send + 'static,
     ) -> AdminTask<T> {
         let (addresses, cluster) = (hosts.contact_addresses(), self.context.lock().cluster);
         let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
         let task = process.spawn("operator", move || {
-            run(crate::servers::api::admin(&plan, &addresses, cluster.ok_or(OperationError::Aborted)?))
+            run(crate::servers::api::admin(&plan, &addresses, cluster.ok_or(AdminError::Aborted)?))
         });
         (process, task)
     }

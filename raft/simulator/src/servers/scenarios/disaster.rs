@@ -10,8 +10,8 @@ use std::{
 
 use quorate::{
     GroupId,
-    recovery::{self, Choice, DataDirReport, Plan, RecoveryError},
-    storage::{FileSystem as _, OpenMode},
+    recovery::{GroupPlan, RecoveryError, RecoveryPlan},
+    storage::{self, FileSystem as _, GroupReport, OpenMode},
 };
 
 use super::{
@@ -221,7 +221,7 @@ fn restore(cluster: &mut ServerCluster, target: Target, backup: Backup) -> Step 
     let restored =
         write(&disk, Path::new(BACKUP), &backup.file).map_err(|error| error.to_string()).and_then(|()| {
             run_tool(&mut cluster.hosts, first, disk, || {
-                let restored = quorate::backup::Backup::open(BACKUP)
+                let restored = quorate::recovery::Backup::open(BACKUP)
                     .and_then(|backup| backup.restore(DIRECTORY, |_| ()));
                 restored.map(drop).map_err(|error| error.to_string())
             })
@@ -384,20 +384,16 @@ fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem
 fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise, String> {
     let (mut all, mut intact) = (Vec::new(), Vec::new());
     for (place, is_intact) in places {
-        let report = match recovery::inspect(place) {
-            Err(RecoveryError::NoMember(_)) => continue,
-            report => report.map_err(|error| error.to_string())?,
-        };
-        context.note(report.to_string());
-        intact.extend(is_intact.then(|| report.clone()));
-        all.push(report);
+        if !matches!(RecoveryPlan::of([place]), Err(RecoveryError::NoMember(_))) {
+            intact.extend(is_intact.then_some(place));
+            all.push(place);
+        }
     }
-    let logs = all.iter().flat_map(DataDirReport::groups).filter(|(group, _)| *group == GroupId::MAIN);
-    let latest = logs.filter_map(|(_, log)| log.last()).max();
-    let mut plan = Plan::of(all).map_err(|error| error.to_string())?;
+    let latest = groups_in(&all).filter(|log| log.group == GroupId::MAIN).map(|log| log.last).max();
+    let mut plan = RecoveryPlan::of(all).map_err(|error| error.to_string())?;
     context.note(plan.to_string());
     let (main, mut promise) =
-        (plan.choices().iter().find(|it| it.group == GroupId::MAIN), Promise::AllSurvivors);
+        (plan.groups().iter().find(|it| it.group == GroupId::MAIN), Promise::AllSurvivors);
     if let Some(main) = main.filter(|main| !main.has_loss() && Some(main.last) < latest) {
         return Err(format!(
             "the chosen log ends with {}, but the most recent one with {latest:?}",
@@ -408,23 +404,27 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
             return Err("a loss has not needed the operator's consent".to_owned());
         }
-        let has_damage = intact
-            .iter()
-            .flat_map(DataDirReport::groups)
-            .any(|(_, log)| log.damaged_entries().next().is_some() || log.is_snapshot_damaged());
+        let has_damage = groups_in(&intact).any(|log| !log.damaged.is_empty() || log.is_snapshot_damaged);
         promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
         // Damage may hide the proof that the last entries of an intact log belong to the most recent one. Operators who
         // see that the intact directories have more use only these.
-        let is_kept = |other: &Choice| {
-            plan.choices().iter().any(|own| own.group == other.group && own.last >= other.last)
+        let is_kept = |other: &GroupPlan| {
+            plan.groups().iter().any(|own| own.group == other.group && own.last >= other.last)
         };
-        if let Some(other) = Plan::of(intact).ok().filter(|other| !other.choices().iter().all(is_kept)) {
+        if let Some(other) = RecoveryPlan::of(intact).ok().filter(|other| !other.groups().iter().all(is_kept))
+        {
             context.note(other.to_string());
             plan = other;
         }
         plan = plan.accept_loss();
     }
     plan.execute(DIRECTORY, |_, _| ()).map(|()| promise).map_err(|error| error.to_string())
+}
+
+/// Returns the groups in the logs of these directories, except in logs that cannot be opened.
+fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
+    let logs = places.iter().filter_map(|place| storage::inspect(&place.join("log")).ok()?.log.ok());
+    logs.flat_map(|log| log.groups)
 }
 
 /// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not apply them.

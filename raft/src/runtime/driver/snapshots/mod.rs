@@ -26,7 +26,7 @@ use crate::{
         EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, SnapshotWriter, StorageError,
     },
     env::sync::Mutex,
-    health::{Kind, raise},
+    health::{Kind, event, raise},
     runtime::{
         applier::{ApplyJob, ApplyReport},
         error::panic_message,
@@ -207,9 +207,9 @@ impl Snapshots {
         let followers = raw.status().progress;
         let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, options);
         if let Some(follower) = outrun {
-            raise!(
+            event!(
                 context.conditions,
-                Kind::SnapshotTooSlow,
+                "snapshot_too_slow",
                 "{follower} receives its snapshot more slowly than the log grows, and will need another one: raise \
                  `Options::catch_up_log_bytes`, or have clients write less until {follower} has caught up"
             );

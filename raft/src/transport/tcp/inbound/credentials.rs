@@ -4,10 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use slog::info;
 
-use crate::{
-    health::{Kind, raise},
-    transport::tcp::state::Shared,
-};
+use crate::{health::Kind, transport::tcp::state::Shared};
 
 /// The interval at which the files are read. Unlike notifications, this works on all file systems, and for the symbolic
 /// links with which Kubernetes replaces files.
@@ -39,25 +36,12 @@ fn run(shared: &Shared) {
 /// files cannot while it hangs.
 pub(crate) fn check(shared: &Shared) {
     let Some(status) = shared.options.credential_status() else { return };
-    match &status.error {
-        Some(error) => {
-            // A certificate and its key are not replaced at the same moment, so this kind has a delay.
-            raise!(
-                shared.conditions,
-                Kind::CredentialsUnusable,
-                "cannot reload the credentials, and keeps using the earlier ones: {error}"
-            );
-        }
-        None => drop(shared.conditions.clear(Kind::CredentialsUnusable)),
-    }
-    match status.expiry.filter(|expiry| expiry.is_near()) {
-        Some(expiry) => {
-            raise!(
-                shared.conditions,
-                Kind::CertificateExpiring,
-                "the certificate of this server {expiry}: replace its files, which needs no restart"
-            );
-        }
-        None => drop(shared.conditions.clear(Kind::CertificateExpiring)),
-    }
+    // A certificate and its key are not replaced at the same moment, so this kind has a delay.
+    let unusable =
+        |error| format!("cannot reload the credentials, and keeps using the earlier ones: {error}");
+    shared.conditions.set(Kind::CredentialsUnusable, status.error.map(unusable));
+    let expiring = |expiry| {
+        format!("the certificate of this server {expiry}: replace its files, which needs no restart")
+    };
+    shared.conditions.set(Kind::CertificateExpiring, status.expiry.filter(|it| it.is_near()).map(expiring));
 }

@@ -16,7 +16,7 @@ use super::snapshots;
 use crate::{
     consensus::{Envelope, NodeId},
     group::GroupId,
-    health::{self, raise},
+    health::event,
     transport::tcp::{
         client::ClientConnection,
         deadline::Deadline,
@@ -83,8 +83,8 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
     }
     if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
-        let (reason, kind) = (error.refusal(), health::Kind::CallerRefused);
-        raise!(shared.conditions.about(reason.name()), kind.after(reason.delay()), "refused a connection from {from}: {error}"; "times" => count);
+        let reason = error.refusal();
+        event!(shared.conditions.after(reason.delay()), reason.name(), "refused a connection from {from}: {error}"; "times" => count);
     }
 }
 
@@ -251,7 +251,7 @@ impl Receiver<'_> {
         }
         let count = self.shared.counters.malformed.fetch_add(1, Ordering::Relaxed) + 1;
 
-        raise!(self.shared.conditions, health::Kind::InvalidData, "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
+        event!(self.shared.conditions, "invalid_data", "closed a connection from {}: {error}", self.node; "peer" => %self.node, "purpose" => ?purpose,
                 "times" => count);
     }
 }

@@ -136,7 +136,7 @@ impl Link {
             let is_time = next_ping.has_passed();
             if is_time {
                 self.shared.partial_snapshots.drop_old();
-                self.shared.conditions.expire();
+
                 next_ping = Deadline::after(ping_interval);
             } else {
                 match self.peer.queue.wait(next_ping) {

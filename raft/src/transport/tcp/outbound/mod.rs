@@ -3,6 +3,7 @@
 pub(crate) mod messages;
 pub(crate) mod snapshots;
 
+use slog::info;
 use std::{io, sync::Arc};
 
 use slog::warn;
@@ -16,7 +17,7 @@ use super::{
     sockets::{OpenSocket, Socket},
     state::Shared,
 };
-use crate::{consensus::NodeId, health::Kind};
+use crate::consensus::NodeId;
 
 /// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
 /// Without this limit, a caller that invents node ids could start any number of threads here.
@@ -59,7 +60,11 @@ impl Shared {
             return;
         }
         self.removed.write().remove(&node);
-        self.conditions.about(node).clear(Kind::AddressUnknown);
+
+        if self.peer(node).is_none_or(|peer| peer.address() != address) {
+            // Other messages name only the id.
+            info!(self.logger, "{node} is at {address}"; "peer" => %node, "address" => &address);
+        }
         if let Some(peer) = self.peer(node) {
             return peer.move_to(address);
         }

@@ -26,7 +26,7 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    health::{self, raise},
+    health::event,
     transport::tcp::{
         deadline::Deadline,
         dial::DialError,
@@ -63,7 +63,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
         match end {
             Ok(bytes) => {
                 add(&peer.counters.snapshots_sent, 1);
-                peer.conditions.clear(health::Kind::SnapshotNotSent);
+
                 info!(peer.logger, "{} has received a snapshot of {bytes} bytes", peer.id);
                 shared.report_snapshot(&snapshot, SnapshotStatus::Finish);
             }
@@ -74,9 +74,9 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
                 add(&peer.counters.snapshots_failed, 1);
 
                 let (id, address) = (peer.id, peer.address());
-                raise!(
+                event!(
                     peer.conditions,
-                    health::Kind::SnapshotNotSent,
+                    "snapshot_not_sent",
                     "cannot send a snapshot to {id} at {address}, trying again: {error}"
                 );
                 // Wait before reporting, because the node offers the snapshot again as soon as it gets this report.

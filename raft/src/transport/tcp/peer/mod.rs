@@ -181,8 +181,8 @@ impl Peer {
 
         let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
         raise!(
-            self.conditions,
-            Kind::Disconnected.after(reason.delay()),
+            self.conditions.after(reason.delay()),
+            Kind::Disconnected,
             "cannot connect to {peer} at {address}, retrying every {interval:.0?}: {error}"
         );
     }

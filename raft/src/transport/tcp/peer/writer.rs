@@ -12,7 +12,7 @@ use super::{
     write_buffer::{FrameBuffer, TooLarge},
 };
 use crate::{
-    health::{self, raise},
+    health::event,
     transport::tcp::{
         frame::Kind,
         security::Writing,
@@ -98,7 +98,7 @@ fn record_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
     let count = peer.counters.dropped.add(Dropped::TooLarge.code(), 1);
 
     let message = message.envelope.message.name();
-    raise!(peer.conditions, health::Kind::MessageTooLarge, "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
+    event!(peer.conditions, "message_too_large", "cannot send a message to {}: {error}", peer.id; "times" => count, "message" => message);
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use slog::Logger;
@@ -33,7 +34,7 @@ use crate::{
     consensus::{Envelope, NodeId, SnapshotStatus},
     env::sync::{Mutex, RwLock},
     group::GroupId,
-    health::{Conditions, Kind, raise},
+    health::{Conditions, event},
     transport::heartbeat::{HeartbeatInbox, ServerHeartbeat},
     util::backoff::Backoff,
 };
@@ -115,7 +116,7 @@ impl Shared {
         // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
         // normal.
         if group == GroupId::DEFAULT {
-            raise!(self.conditions, Kind::Unattached, "received messages are dropped, because no node is attached: pass the handle of the \
+            event!(self.conditions.after(Duration::from_secs(1)), "unattached", "received messages are dropped, because no node is attached: pass the handle of the \
                 node to `TcpTransport::attach`";
                 "from" => %from, "dropped" => count);
         }
@@ -130,15 +131,13 @@ impl Shared {
     }
 
     /// Ends the warnings about missing nodes, because a node was attached.
-    pub(super) fn record_attached(&self) {
-        self.conditions.clear(Kind::Unattached);
-    }
+    pub(super) fn record_attached(&self) {}
 
     /// Records that a message was dropped because the address of its receiver is not known.
     pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
         if !self.former_peers.read().contains(&node) {
-            raise!(self.conditions.about(node), Kind::AddressUnknown, "cannot send messages to {node}, because its address is not known: pass it to \
+            event!(self.conditions.after(Duration::from_secs(1)), "address_unknown", "cannot send messages to {node}, because its address is not known: pass it to \
                 `TcpTransport::set_peer`";
                 "peer" => %node, "dropped" => count);
         }

@@ -1,6 +1,6 @@
 //! One suite for all methods of [`Group`]. It runs for local and remote callers, and for the main group and a named one.
 
-use quorate::{Consistency, Group, client::OperationError, runtime::RefusalReason, typed::CallError};
+use quorate::{Consistency, Group, client::AdminError, runtime::RefusalReason, typed::CallError};
 
 use super::*;
 use crate::executor::block_on;
@@ -59,7 +59,7 @@ impl Fixture {
             there.status().is_some_and(|status| status.core.leader == Some(status.core.id))
         });
         let error = group.transfer("nobody:1").wait(PATIENCE).unwrap_err();
-        assert!(matches!(error, OperationError::Refused(_)), "{error}");
+        assert!(matches!(error, AdminError::Refused(_)), "{error}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Clients stay with their cluster, and follow only its successors.
 
-use quorate::{Consistency::Sequential, Group, backup, client::Admin, typed::CallError};
+use quorate::{Consistency::Sequential, Group, client::Admin, recovery, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -21,7 +21,7 @@ fn restore(server: &Server<Words>, data: &Path, names: &[&str]) {
     let path = data.join(format!("{}.backup", names[0]));
     server.backup(&path).wait(PATIENCE).unwrap();
     for name in names {
-        backup::Backup::open(&path).unwrap().restore(data.join(name), |_| {}).unwrap();
+        recovery::Backup::open(&path).unwrap().restore(data.join(name), |_| {}).unwrap();
     }
 }
 

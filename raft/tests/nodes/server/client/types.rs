@@ -180,7 +180,10 @@ fn a_field_that_is_left_out_of_later_snapshots_survives_a_restart_and_a_backup()
     server.backup(&file).wait(PATIENCE).unwrap();
     server.stop().unwrap();
 
-    quorate::backup::Backup::open(&file).unwrap().restore(site.data.path().join("restored"), |_| {}).unwrap();
+    quorate::recovery::Backup::open(&file)
+        .unwrap()
+        .restore(site.data.path().join("restored"), |_| {})
+        .unwrap();
     for directory in ["first", "restored"] {
         let server = site.start(directory);
         assert_eq!(server.read(Bank::clone).unwrap(), bank, "{directory}");

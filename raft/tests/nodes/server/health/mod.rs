@@ -5,7 +5,7 @@ mod operations;
 
 use std::{fs, sync::Arc};
 
-use quorate::client::{Admin, Health, Operation, OperationError};
+use quorate::client::{Admin, AdminError, Health, Operation};
 
 use self::disk::Disk;
 use super::{client::liveness::release, *};
@@ -29,7 +29,7 @@ fn await_health(admin: &Admin, fault_tolerance: Option<usize>, words: &[&str]) -
 #[track_caller]
 fn assert_refused(mut operation: Operation, reason: &str) {
     let end = operation.wait(PATIENCE);
-    assert!(matches!(&end, Err(OperationError::Refused(text)) if text.contains(reason)), "{end:?}");
+    assert!(matches!(&end, Err(AdminError::Refused(text)) if text.contains(reason)), "{end:?}");
 }
 
 #[test]

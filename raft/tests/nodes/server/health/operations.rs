@@ -30,7 +30,7 @@ fn start_orders(server: &Server<Fragile>, has_bug: bool) -> quorate::Group<Fragi
 fn await_obstacle(operation: &mut Operation, words: &str) {
     wait_until(&format!("the operation waits because of `{words}`"), || {
         match operation.wait(Duration::ZERO) {
-            Err(OperationError::InProgress(obstacle)) => obstacle.contains(words),
+            Err(AdminError::InProgress(obstacle)) => obstacle.contains(words),
             end => panic!("{end:?}"),
         }
     });

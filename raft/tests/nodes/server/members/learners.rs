@@ -147,8 +147,8 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
 
     replica.call(add("a")).unwrap();
     drop((replica, voter));
-    let plan = recovery::Plan::of(vec![recovery::inspect(directory(data.path(), third)).unwrap()]).unwrap();
-    assert_eq!(plan.choices()[0].missing, [NodeId(1)]);
+    let plan = recovery::RecoveryPlan::of([directory(data.path(), third)]).unwrap();
+    assert_eq!(plan.groups()[0].missing, [NodeId(1)]);
     plan.execute(directory(data.path(), "recovered"), |_, _| ()).unwrap();
     let recovered =
         server_in::<Words>(&directory(data.path(), "recovered"), third).learner().start(Words::default());

@@ -1,37 +1,17 @@
-//! Prints reports and plans as tables.
+//! Describes directories and plans for an operator.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use super::{
     inspect::{DataDirReport, GroupDataReport},
     merge::MergedLog,
-    plan::{Choice, Plan},
+    plan::{GroupPlan, RecoveryPlan},
 };
 use crate::{
-    consensus::{EntryId, LogIndex, NodeId},
+    consensus::{LogIndex, NodeId},
     group::{GroupId, describe_group},
-    metadata::ClusterMetadata,
     storage::describe_entries,
 };
-
-/// Printed in empty cells.
-const NOTHING: &str = "-";
-
-/// A table. The first row contains the headings.
-struct Rows<const COLUMNS: usize>(Vec<[String; COLUMNS]>);
-
-impl<const COLUMNS: usize> fmt::Display for Rows<COLUMNS> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(rows) = self;
-        let widths: [usize; COLUMNS] =
-            std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or_default());
-        for row in rows {
-            let cells = row.iter().zip(widths).map(|(cell, width)| format!("  {cell:width$}"));
-            write!(f, "\n{}", cells.collect::<String>().trim_end())?;
-        }
-        Ok(())
-    }
-}
 
 /// Prints one line for the server, one for each group, and one for the damage.
 impl fmt::Display for DataDirReport {
@@ -42,57 +22,58 @@ impl fmt::Display for DataDirReport {
             None => f.write_str("an unknown server")?,
         }
         let initial = self.server.as_ref().map(|server| &server.initial_members);
-        let main = self
-            .groups
-            .get(&GroupId::METADATA)
-            .and_then(|held| MergedLog::of(GroupId::METADATA, &[(0, held)]));
-        let metadata = main.map(|main| main.metadata(initial, main.last.index.0)).unwrap_or_default();
-        let headings = ["group", "last entry", "committed", "voters", "state"].map(str::to_owned);
-        let rows = self.groups().map(|(group, held)| self.row(group, held, &metadata));
-        write!(f, "{}", Rows(std::iter::once(headings).chain(rows).collect()))?;
+        let held = self.groups.get(&GroupId::METADATA);
+        let log = held.and_then(|held| MergedLog::of(GroupId::METADATA, &[(0, held)]));
+        let metadata = log.map(|log| log.metadata(initial, log.last.index.0)).unwrap_or_default();
+        for (&group, held) in &self.groups {
+            let (name, last) = (metadata.name_of(group), held.last().unwrap_or_default());
+            write!(f, "\n  {name}: up to entry {last}, committed up to {}", held.committed())?;
+            // A damaged entry may have changed the voters.
+            let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
+            if let Some(membership) = log.and_then(|log| log.membership()) {
+                write!(f, ", voters {}", list(membership.voters.incoming.nodes()))?;
+            }
+            write!(f, ", {}", self.condition(held))?;
+        }
         self.damage.iter().try_for_each(|damage| write!(f, "\n  ! {damage}"))
     }
 }
 
 impl DataDirReport {
-    fn row(&self, group: GroupId, held: &GroupDataReport, metadata: &ClusterMetadata) -> [String; 5] {
+    /// Describes the damage in the data of a group.
+    fn condition(&self, held: &GroupDataReport) -> String {
         // A log with many damaged places would fill the screen.
         const RUNS_SHOWN: usize = 3;
-        let mut runs = held.damaged_entries().map(|run| describe_entries(run.first, run.last));
+        let runs = held.parts.iter().flat_map(|part| &part.damaged);
+        let mut runs = runs.map(|run| describe_entries(run.first, run.last));
         let mut damage: Vec<_> = runs.by_ref().take(RUNS_SHOWN).collect();
         damage.extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more places")));
-        damage.extend(held.is_snapshot_damaged().then(|| "the snapshot".to_owned()));
+        let is_snapshot_damaged = held.parts.last().is_some_and(|part| part.is_snapshot_damaged);
+        damage.extend(is_snapshot_damaged.then(|| "the snapshot".to_owned()));
         damage.extend(self.damage.as_ref().map(|_| "see below".to_owned()));
         damage.extend(held.damage.clone());
-        let state = match (damage.is_empty(), held.has_lost_entries()) {
+        match (damage.is_empty(), held.has_lost_entries()) {
             (false, _) => format!("damaged: {}", damage.join(", ")),
             (true, true) => "has lost entries".to_owned(),
             (true, false) => "whole".to_owned(),
-        };
-        let name = if group == GroupId::MAIN { MAIN.to_owned() } else { metadata.name_of(group) };
-        // A damaged entry may have changed the voters.
-        let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
-        let voters =
-            log.and_then(|log| log.membership()).map(|members| list(members.voters.incoming.nodes()));
-        [
-            name,
-            or_nothing(held.last()),
-            held.committed().to_string(),
-            voters.unwrap_or_else(|| NOTHING.to_owned()),
-            state,
-        ]
+        }
     }
 }
 
-const MAIN: &str = "(main)";
-
-/// Prints one row for each group, followed by the losses and by advice for the operator.
-impl fmt::Display for Plan {
+/// Prints what each directory has, one line for each group, the losses, and advice for the operator.
+impl fmt::Display for RecoveryPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.reports.iter().try_for_each(|report| write!(f, "{report}\n\n"))?;
         write!(f, "cluster {:016x} continues as a new cluster with these groups:", self.server.cluster)?;
-        let headings = ["group", "last entry", "from", "lost", "may also be lost"].map(str::to_owned);
-        let rows = self.choices.iter().map(|choice| self.row(choice));
-        write!(f, "{}", Rows(std::iter::once(headings).chain(rows).collect()))?;
+        for group in &self.groups {
+            let GroupPlan { name, last, end, missing, .. } = group;
+            write!(f, "\n  {name}: up to entry {last} from {}", self.directories_of(group))?;
+            if !missing.is_empty() {
+                write!(f, "; later entries are lost if only {} had them", list(missing))?;
+            } else if *end > last.index {
+                write!(f, "; entries after {end} may be lost too, if the lost ones changed the voters")?;
+            }
+        }
         self.losses().iter().try_for_each(|loss| write!(f, "\n  ! {loss}"))?;
         for report in self.reports.iter().filter(|report| report.server.is_none()) {
             let directory = report.directory.display();
@@ -112,29 +93,19 @@ impl fmt::Display for Plan {
     }
 }
 
-impl Plan {
-    fn row(&self, choice: &Choice) -> [String; 5] {
-        let name = if choice.group == GroupId::MAIN { MAIN } else { &choice.name };
-        let from: Vec<_> = self.directories_of(choice).map(|path| path.display().to_string()).collect();
-        let lost = entries_after(choice.last.index, choice.end);
-        let unknown = match (&choice.missing[..], &lost) {
-            ([], None) => "nothing".to_owned(),
-            ([], Some(_)) => "later entries, if the lost ones changed the voters".to_owned(),
-            (missing, _) => format!("later entries, if only {} had them", list(missing)),
-        };
-        [
-            name.to_owned(),
-            choice.last.to_string(),
-            from.join(" "),
-            lost.unwrap_or_else(|| NOTHING.to_owned()),
-            unknown,
-        ]
+impl RecoveryPlan {
+    /// Lists the directories from which the data of a group are taken. The first one has the snapshot.
+    pub(super) fn directories_of(&self, group: &GroupPlan) -> String {
+        let first = group.log.snapshot_from;
+        let others: BTreeSet<_> = group.sources().filter(|from| *from != first).collect();
+        let name = |from: usize| self.reports[from].directory.display().to_string();
+        std::iter::once(first).chain(others).map(name).collect::<Vec<_>>().join(" ")
     }
 
     /// Returns one sentence for each loss that needs the operator's consent.
     pub(super) fn losses(&self) -> Vec<String> {
         let mut losses = Vec::new();
-        for Choice { name, last, committed, end, unreadable, .. } in &self.choices {
+        for GroupPlan { name, last, committed, end, unreadable, .. } in &self.groups {
             let group = describe_group(name);
             if let Some(lost) = entries_after(last.index, *end) {
                 let certainty = match entries_after(last.index, *committed) {
@@ -155,9 +126,9 @@ impl Plan {
                 ));
             }
         }
-        losses.extend(
-            self.lost.iter().map(|lost| format!("{} is lost: {}", describe_group(&lost.name), lost.reason)),
-        );
+        for (name, reason) in &self.lost {
+            losses.push(format!("{} is lost: {reason}", describe_group(name)));
+        }
         losses
     }
 }
@@ -165,10 +136,6 @@ impl Plan {
 /// Describes the entries after `before`, up to `last`, if there are any.
 fn entries_after(before: LogIndex, last: LogIndex) -> Option<String> {
     (last > before).then(|| describe_entries(before.0 + 1, last.0))
-}
-
-fn or_nothing(entry: Option<EntryId>) -> String {
-    entry.map_or_else(|| NOTHING.to_owned(), |entry| entry.to_string())
 }
 
 fn list(nodes: &[NodeId]) -> String {

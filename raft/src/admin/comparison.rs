@@ -1,0 +1,298 @@
+//! Compares the states of a group's replicas. An [`Admin`] does this on demand, and each server regularly.
+//!
+//! A replica that applies a `Digest` entry of the log hashes its state, and keeps its last few digests in its status. So comparing
+//! them is a pure function of the statuses.
+
+use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Admin, ClusterStatus, ReplicaStatus};
+use crate::{
+    NodeId,
+    client::{RpcError, value_in},
+    env::Instant,
+    group::{GroupId, describe_group},
+    protocol::AdminRequest,
+    task::sleep,
+    util::backoff::Backoff,
+};
+
+/// A replica is left out if it has not begun its digest after this time.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A replica is left out if it has not finished its digest after this time.
+const COMPUTE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The shortest and the longest pause before the replicas are asked again.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
+
+const OTHER_PROGRAM: &str = "it runs another program, which may show the same state in another way";
+const ALONE: &str = "there is no other replica to compare it with";
+
+/// The result of comparing the states of a group's replicas at one index of its log.
+/// [`GroupAdmin::verify`](super::GroupAdmin::verify) returns it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// The name of the group.
+    pub group: String,
+    /// The last entry that the compared states contained.
+    pub index: u64,
+    /// The last index before this comparison at which the states are known to have been equal, or 0. If they differ, the
+    /// cause is an entry after this one, up to [`index`](Self::index).
+    pub equal_at: u64,
+    /// The servers that were compared, with one list for each different state. The longest list comes first.
+    pub states: Vec<Vec<NodeId>>,
+    /// The servers whose replicas were not compared, each with the reason.
+    pub unchecked: BTreeMap<NodeId, String>,
+}
+
+/// What a replica has made of the `Digest` entry at `index`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaDigest {
+    pub(crate) index: u64,
+    /// The hash, or why there is none. `None` while it is being computed.
+    pub(crate) result: Option<Result<StateHash, String>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StateHash {
+    pub(crate) value: u64,
+    /// Identifies the executable and the type of the state.
+    pub(crate) program: u64,
+    /// The latest version of the state that the program supports.
+    pub(crate) version: u32,
+    /// A hash of the names and types of the state's fields.
+    pub(crate) layout: u64,
+}
+
+/// The status of each replica, or why there is none.
+type Replicas = BTreeMap<NodeId, Result<ReplicaStatus, RpcError>>;
+
+impl StateHash {
+    /// Returns whether the states differ. Another program may show the same state in another way.
+    const fn contradicts(&self, other: &Self) -> bool {
+        self.value != other.value
+            && self.version == other.version
+            && (self.program == other.program || self.layout == other.layout)
+    }
+}
+
+impl ReplicaStatus {
+    /// Returns the hash at `index`. Otherwise returns why there is none, and for how long one may still come.
+    fn hash_at(&self, index: u64) -> Result<StateHash, (&str, Duration)> {
+        match self.digests.iter().find(|digest| digest.index == index).map(|digest| &digest.result) {
+            Some(Some(Ok(hash))) => Ok(*hash),
+            Some(Some(Err(reason))) => Err((reason, Duration::ZERO)),
+            Some(None) => Err(("its digest takes too long", COMPUTE_TIMEOUT)),
+            None if self.failure.is_some() => Err(("its state machine has failed", Duration::ZERO)),
+            None if self.applied < index => Err(("it has not applied the log in time", BEGIN_TIMEOUT)),
+            None => {
+                Err(("it has passed the entry without a digest, or has made too many since", Duration::ZERO))
+            }
+        }
+    }
+}
+
+impl Admin {
+    /// Has a replica add a `Digest` entry to the log, and compares the replicas there.
+    pub(super) async fn verify_group(
+        &self,
+        group: GroupId,
+        name: &str,
+        status: &ClusterStatus,
+    ) -> Comparison {
+        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
+        loop {
+            let mut answers: Replicas =
+                self.ask_all(status.answering(), &AdminRequest::ReplicaStatus(group)).await;
+            // A replica that has failed could not tell the index of the entry.
+            let best = answers
+                .values()
+                .flatten()
+                .max_by_key(|it| (it.failure.is_none(), it.rank()))
+                .cloned()
+                .unwrap_or_default();
+            let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
+            let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
+            if replicas.values().flatten().filter(|it| it.failure.is_none()).count() < 2
+                || begin.elapsed() >= BEGIN_TIMEOUT
+            {
+                return Comparison::of(name, u64::MAX, &replicas);
+            }
+            let response = self
+                .call(best.server, &status.addresses[&best.server], &AdminRequest::Digest(group).into())
+                .await;
+            if let Ok(index) = response.and_then(value_in) {
+                return self.compare(group, name, index, replicas, &status.addresses).await;
+            }
+            sleep(pauses.next()).await;
+        }
+    }
+
+    /// Waits for the digests of the `replicas` at `index`, and compares them. A server that has not answered is not asked again.
+    pub(crate) async fn compare(
+        &self,
+        group: GroupId,
+        name: &str,
+        index: u64,
+        mut replicas: Replicas,
+        addresses: &BTreeMap<NodeId, String>,
+    ) -> Comparison {
+        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, index));
+        loop {
+            let is_awaited =
+                |it: &ReplicaStatus| it.hash_at(index).is_err_and(|(_, limit)| begin.elapsed() < limit);
+            let awaited = replicas.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(is_awaited));
+            let awaited: BTreeMap<_, _> =
+                awaited.map(|(id, _)| (*id, addresses.get(id).cloned().unwrap_or_default())).collect();
+            if awaited.is_empty() {
+                return Comparison::of(name, index, &replicas);
+            }
+            sleep(pauses.next()).await;
+            replicas.extend(self.ask_all(awaited, &AdminRequest::ReplicaStatus(group)).await);
+        }
+    }
+}
+
+impl Comparison {
+    /// Decides which replicas are equal at `index`, which differ, and about which nothing is known.
+    fn of(group: &str, index: u64, replicas: &Replicas) -> Self {
+        let (mut hashes, mut unchecked) = (Vec::new(), BTreeMap::new());
+        let working: Vec<_> =
+            replicas.values().flatten().filter(|it| it.failure.is_none()).map(|it| it.server).collect();
+        for (server, answer) in replicas {
+            match answer.as_ref().map(|replica| replica.hash_at(index)) {
+                Ok(Ok(hash)) => hashes.push((*server, hash)),
+                Ok(Err((reason, _))) => drop(
+                    unchecked.insert(*server, if working == [*server] { ALONE } else { reason }.to_owned()),
+                ),
+                Err(error) => drop(unchecked.insert(*server, error.to_string())),
+            }
+        }
+        let mut by_value = BTreeMap::<u64, Vec<NodeId>>::new();
+        hashes.iter().for_each(|(server, hash)| by_value.entry(hash.value).or_default().push(*server));
+        let mut states = Vec::from_iter(by_value.into_values());
+        states.sort_by_key(|servers| (Reverse(servers.len()), servers[0]));
+        // Without a contradiction, all values but the most common one are those of other programs.
+        let contradicts = |(server, hash): &(NodeId, StateHash)| {
+            hashes.iter().any(|it| it.1.contradicts(hash)).then_some(*server)
+        };
+        let mut compared: Vec<_> = hashes.iter().filter_map(contradicts).collect();
+        if compared.is_empty() {
+            compared.extend(states.first().into_iter().flatten());
+        }
+        let others = states.extract_if(.., |servers| !servers.iter().any(|server| compared.contains(server)));
+        unchecked.extend(others.flatten().map(|server| (server, OTHER_PROGRAM.to_owned())));
+        if let [alone] = states.concat()[..] {
+            unchecked.insert(alone, ALONE.to_owned());
+            states.clear();
+        }
+        let equal_at = states
+            .iter()
+            .flatten()
+            .flat_map(|server| &replicas[server])
+            .map(|replica| replica.equal_at)
+            .min();
+        Self {
+            group: group.to_owned(),
+            index: equal_at.map_or(0, |_| index),
+            equal_at: equal_at.unwrap_or(0),
+            states,
+            unchecked,
+        }
+    }
+
+    /// Returns whether the replicas have different states.
+    #[must_use]
+    pub const fn differs(&self) -> bool {
+        self.states.len() > 1
+    }
+
+    /// Returns whether the group has only one replica, which has nothing to differ from.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        self.states.is_empty() && self.unchecked.len() == 1
+    }
+
+    /// Returns the entries that may have caused a difference, such as `3 to 9`.
+    pub(crate) fn suspects(&self) -> String {
+        format!("{} to {}", self.equal_at.saturating_add(1).min(self.index), self.index)
+    }
+
+    /// Returns the servers by their states, such as `n1 n2 | n3`.
+    pub(crate) fn servers(&self) -> String {
+        let names =
+            |servers: &Vec<NodeId>| servers.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ");
+        self.states.iter().map(names).collect::<Vec<_>>().join(" | ")
+    }
+}
+
+impl fmt::Display for Comparison {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the replicas of {} ", describe_group(&self.group))?;
+        match self.states.len() {
+            0 => write!(f, "are unchecked")?,
+            1 => write!(f, "are equal at entry {} ({})", self.index, self.servers())?,
+            _ => write!(f, "differ ({}) since an entry from {}", self.servers(), self.suspects())?,
+        }
+        self.unchecked
+            .iter()
+            .try_for_each(|(server, reason)| write!(f, "; {server} is unchecked, because {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HASH: StateHash = StateHash { value: 1, program: 1, version: 1, layout: 1 };
+    const WRONG: StateHash = StateHash { value: 2, ..HASH };
+
+    fn replica(index: u64, hash: StateHash) -> ReplicaStatus {
+        let digests = vec![ReplicaDigest { index, result: Some(Ok(hash)) }];
+        ReplicaStatus { digests, applied: index, equal_at: 1 + hash.value, ..ReplicaStatus::default() }
+    }
+
+    fn at_9<const N: usize>(replicas: [ReplicaStatus; N]) -> Comparison {
+        Comparison::of("a", 9, &(1..).map(NodeId).zip(replicas.map(Ok)).collect())
+    }
+
+    fn compared<const N: usize>(hashes: [StateHash; N]) -> Comparison {
+        at_9(hashes.map(|hash| replica(9, hash)))
+    }
+
+    #[test]
+    fn a_difference_names_the_servers_and_the_entries() {
+        let text = "the replicas of the group a differ (n2 n3 | n1) since an entry from 3 to 9";
+        assert_eq!(compared([WRONG, HASH, HASH]).to_string(), text);
+    }
+
+    #[test]
+    fn digests_at_different_indexes_are_not_compared() {
+        let comparison = at_9([replica(9, HASH), replica(8, WRONG), replica(9, HASH)]);
+        assert_eq!((&comparison.servers()[..], comparison.unchecked.len()), ("n1 n3", 1));
+        assert!(at_9([replica(9, HASH), replica(8, WRONG)]).states.is_empty());
+    }
+
+    #[test]
+    fn other_programs_differ_only_if_they_have_the_same_fields_and_version() {
+        let new_field = StateHash { program: 2, layout: 2, ..WRONG };
+        for updated in [new_field, StateHash { version: 2, ..WRONG }] {
+            let comparison = compared([HASH, updated, updated]);
+            assert_eq!(
+                (&comparison.servers()[..], &comparison.unchecked[&NodeId(1)][..]),
+                ("n2 n3", OTHER_PROGRAM)
+            );
+        }
+        assert_eq!(compared([HASH, StateHash { value: 1, ..new_field }]).servers(), "n1 n2");
+        assert!(compared([HASH, StateHash { program: 2, ..WRONG }]).differs());
+        assert!(
+            compared([HASH, StateHash { layout: 2, ..WRONG }]).differs(),
+            "the layout depends on the values"
+        );
+        assert_eq!(compared([HASH, new_field, StateHash { value: 3, ..new_field }]).servers(), "n2 | n3");
+    }
+}

@@ -1,0 +1,313 @@
+//! Judges a cluster by the statuses of its servers. This is a pure function.
+//!
+//! [`Voters`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations that give or take a vote or the
+//! leadership are refused by it. So an operation never relies on a server that the status calls broken.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use serde::Serialize;
+
+use super::{ClusterStatus, Condition, ConditionKind as Kind, MAIN_GROUP, Quorum, ServerStatus, Severity};
+use crate::{
+    NodeId,
+    group::{METADATA_NAME, describe_group},
+};
+
+/// The health of a cluster at one moment. It prints as one sentence. [The guide](crate::guide::health) explains how it is computed.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// How many more servers may fail, whichever they are, so that every group still makes progress. `None` if a group has no
+    /// majority of healthy voters now. In doubt, the number is too low.
+    pub fault_tolerance: Option<usize>,
+    /// The name of a group with the lowest fault tolerance.
+    pub weakest_group: String,
+    /// What an operator must look into, the most severe first. The cluster is healthy if this is empty.
+    pub problems: Vec<String>,
+    /// For each server, how many committed entries of the main group it has not applied. For a server that does not answer, this
+    /// is the number of committed entries that it lacks. It is missing if the leader does not know that.
+    pub behind: BTreeMap<NodeId, u64>,
+}
+
+impl Health {
+    /// Judges a cluster by its status, and ignores the [health](ClusterStatus::health) in that.
+    #[must_use]
+    pub fn of(status: &ClusterStatus) -> Self {
+        let voters = Voters::new(&status.servers);
+        let tolerance = |quorum: &Quorum| {
+            (voters.fault_tolerance(quorum), quorum.group != MAIN_GROUP, quorum.group.clone())
+        };
+        let (fault_tolerance, _, weakest_group) =
+            voters.quorums().map(tolerance).min().unwrap_or((None, false, MAIN_GROUP.to_owned()));
+        let no_answer =
+            |(server, error)| format!("no answer from {server} at {}: {error}", status.addresses[server]);
+        let mut problems: Vec<_> = status.unreachable.iter().map(no_answer).collect();
+        problems.extend(
+            [Severity::Critical, Severity::Warning]
+                .into_iter()
+                .flat_map(|it| describe_conditions(status, it)),
+        );
+        problems.extend(voters.missing_links());
+        if problems.is_empty() {
+            // A server may know of a voter that was not asked, or that has not noticed its own trouble yet.
+            problems.extend(voters.quorums().find_map(
+                |Quorum { group, voters: incoming, outgoing, .. }| {
+                    let (voter, impairment) = incoming
+                        .iter()
+                        .chain(outgoing)
+                        .find_map(|it| Some((it, voters.impairment(*it, group)?)))?;
+                    Some(format!("in {}, {voter} {impairment}", describe_group(group)))
+                },
+            ));
+        }
+        if problems.is_empty() && fault_tolerance.is_none() {
+            problems.push("no server knows the voters of the cluster".to_owned());
+        }
+        Self { fault_tolerance, weakest_group, problems, behind: behind(status) }
+    }
+
+    /// Returns the health that the cluster will have when `server` has lost its votes, if nothing else changes. Each of its named
+    /// groups is assumed to move to another voter if there is one.
+    #[must_use]
+    pub fn without(status: &ClusterStatus, server: NodeId) -> Self {
+        let mut after = status.clone();
+        after.unreachable.remove(&server);
+        for ServerStatus { quorums, .. } in after.servers.values_mut() {
+            let all = quorums.first().map(|main| main.voters.clone()).unwrap_or_default();
+            for Quorum { voters, .. } in quorums.iter_mut().filter(|quorum| quorum.voters.contains(&server)) {
+                voters.extend(all.iter().find(|other| !voters.contains(other)).copied());
+                voters.retain(|voter| *voter != server);
+            }
+        }
+        Self::of(&after)
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let group = describe_group(&self.weakest_group);
+        let limit =
+            if self.weakest_group == MAIN_GROUP { String::new() } else { format!(", because of {group}") };
+        match self.fault_tolerance {
+            None => write!(f, "There is no majority of healthy servers in {group}"),
+            Some(0) => write!(f, "The cluster can take no more failures{limit}"),
+            Some(1) => write!(f, "The cluster can take 1 more failure{limit}"),
+            Some(failures) => write!(f, "The cluster can take {failures} more failures{limit}"),
+        }
+    }
+}
+
+/// Describes the conditions of one severity, each with the servers that have it.
+fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String> {
+    let mut messages: Vec<(String, Vec<String>)> = Vec::new();
+    for ServerStatus { id, conditions, .. } in status.servers.values() {
+        // About a server that does not answer, it is enough to know that the leader misses it too.
+        let is_consequence = |it: &Condition| {
+            it.kind != Kind::MemberSilent
+                && it.server.is_some_and(|other| status.unreachable.contains_key(&other))
+        };
+        // The metadata and the main group have the same servers, so they often have the same problem.
+        let is_repeated = |it: &Condition| {
+            let is_same =
+                |main: &Condition| main.group.as_deref() == Some(MAIN_GROUP) && main.message == it.message;
+            it.group.as_deref() == Some(METADATA_NAME) && conditions.iter().any(is_same)
+        };
+        for condition in
+            conditions.iter().filter(|it| it.severity == severity && !is_consequence(it) && !is_repeated(it))
+        {
+            let text = condition.to_string();
+            match messages.iter_mut().find(|(known, _)| *known == text) {
+                Some((_, servers)) => servers.push(id.to_string()),
+                None => messages.push((text, vec![id.to_string()])),
+            }
+        }
+    }
+    let line = |(text, by): (String, Vec<String>)| {
+        format!("{} {}: {text}", by.join(", "), if by.len() == 1 { "says" } else { "say" })
+    };
+    messages.into_iter().map(line).collect()
+}
+
+fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<NodeId, u64> {
+    let committed = servers.values().map(|server| server.main.committed).max().unwrap_or_default();
+    let members =
+        leader.and_then(|leader| servers.get(&leader)).into_iter().flat_map(|leader| &leader.main.members);
+    // A new leader starts with 0 for every member, and learns nothing about one that does not answer.
+    let matched = members.filter_map(|member| Some((member.id, member.matched.filter(|index| *index > 0)?)));
+    let applied = servers.values().map(|server| (server.id, server.main.applied));
+    // Where there are both, the later one stays.
+    let mut behind = BTreeMap::new();
+    behind.extend(matched.chain(applied).map(|(server, index)| (server, committed.saturating_sub(index))));
+    behind
+}
+
+/// Tells from the statuses of the servers that have answered which voters are healthy, and how many of them may fail.
+pub(crate) struct Voters<'a> {
+    servers: &'a BTreeMap<NodeId, ServerStatus>,
+    /// The servers that any status calls impaired in every group.
+    impaired_everywhere: BTreeSet<NodeId>,
+    /// The groups and servers that any status calls impaired.
+    impaired: BTreeSet<(&'a str, NodeId)>,
+}
+
+/// Why a server does not count as a healthy voter. It prints as the rest of a sentence that begins with the server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum Impairment<'a> {
+    #[error("does not answer")]
+    NoAnswer,
+    /// It reports this critical condition.
+    #[error("says: {0}")]
+    Condition(&'a Condition),
+    /// Its leader finds it silent or behind, or it has no leader.
+    #[error("does not keep up with a leader")]
+    NotFollowing,
+    /// It cannot send to this other voter.
+    #[error("has no connection to {0}")]
+    NoConnection(NodeId),
+}
+
+impl Impairment<'_> {
+    /// Returns whether this needs a repair. The other impairments are normal for a moment after a start or an election.
+    pub(crate) const fn is_fault(self) -> bool {
+        matches!(self, Self::Condition(it) if !matches!(it.kind, Kind::NoLeader | Kind::CatchingUp | Kind::GroupNotStarted))
+    }
+}
+
+impl<'a> Voters<'a> {
+    pub(crate) fn new(servers: &'a BTreeMap<NodeId, ServerStatus>) -> Self {
+        let impaired_everywhere = servers.values().flat_map(|server| &server.impaired).copied().collect();
+        let quorums = servers.values().flat_map(|server| &server.quorums);
+        let impaired = quorums
+            .flat_map(|quorum| quorum.impaired.iter().map(|server| (&*quorum.group, *server)))
+            .collect();
+        Self { servers, impaired_everywhere, impaired }
+    }
+
+    /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must not keep servers
+    /// from being added or removed.
+    pub(crate) fn accepting_failed_groups(mut self) -> Self {
+        for Quorum { group, voters, .. } in self.quorums().collect::<Vec<_>>() {
+            if voters.iter().all(|voter| self.impairment(*voter, group).is_some()) {
+                for halted in self
+                    .servers
+                    .values()
+                    .filter(|it| it.failures.iter().any(|failure| failure.group == *group))
+                {
+                    self.impaired.remove(&(group, halted.id));
+                }
+            }
+        }
+        self
+    }
+
+    /// Returns why `server` is not healthy in the group with this name. One status that says so is enough.
+    pub(crate) fn impairment(&self, server: NodeId, group: &str) -> Option<Impairment<'a>> {
+        let Some(status) = self.servers.get(&server) else { return Some(Impairment::NoAnswer) };
+        // A server that knows no leader of the main group, and is impaired in the metadata too, is probably cut off, also in
+        // its quiesced groups.
+        let is_cut_off = status.main.leader.is_none() && self.impaired.contains(&(METADATA_NAME, server));
+        let is_everywhere = is_cut_off || self.impaired_everywhere.contains(&server);
+        if !is_everywhere && !self.impaired.contains(&(group, server)) {
+            return None;
+        }
+        let is_cause = |it: &&Condition| {
+            it.severity == Severity::Critical && (is_everywhere || it.group.as_deref() == Some(group))
+        };
+        Some(status.conditions.iter().find(is_cause).map_or(Impairment::NotFollowing, Impairment::Condition))
+    }
+
+    /// Checks that a group would make progress with these voters. Otherwise returns one of the servers that prevent it.
+    pub(crate) fn check(&self, group: &str, voters: &[NodeId]) -> Result<(), (NodeId, Impairment<'a>)> {
+        let quorum = Quorum { group: group.to_owned(), voters: voters.to_vec(), ..Quorum::default() };
+        if self.fault_tolerance(&quorum).is_some() {
+            return Ok(());
+        }
+        let impaired = voters.iter().filter_map(|voter| Some((*voter, self.impairment(*voter, group)?)));
+        let missing_link = |from: &NodeId| {
+            let to = voters.iter().find(|to| !self.reaches(*from, **to))?;
+            Some((*from, Impairment::NoConnection(*to)))
+        };
+        // Prefer an impairment that may end by itself, because then the caller should ask again.
+        let cause = impaired.min_by_key(|(_, impairment)| impairment.is_fault());
+        cause.or_else(|| voters.iter().find_map(missing_link)).map_or(Ok(()), Err)
+    }
+
+    /// Returns the voters of the groups. A server without a leader may have missed changes of the membership, so its view
+    /// counts only if there is no other.
+    fn quorums(&self) -> impl Iterator<Item = &'a Quorum> + use<'a> {
+        let has_leader = self.servers.values().any(|server| server.main.leader.is_some());
+        let views = self.servers.values().filter(move |server| server.main.leader.is_some() == has_leader);
+        views.flat_map(|server| &server.quorums)
+    }
+
+    /// Returns how many of the healthy voters may fail, or `None` if they are too few already.
+    ///
+    /// A leader needs only its own links. But when it fails, a follower that reaches a majority may lack entries, and one that has
+    /// them may not reach a majority. So an election is certain only among a majority in which all reach each other.
+    fn fault_tolerance(&self, quorum: &Quorum) -> Option<usize> {
+        let voters: BTreeSet<NodeId> = quorum.voters.iter().chain(&quorum.outgoing).copied().collect();
+        let healthy: Vec<_> =
+            voters.into_iter().filter(|voter| self.impairment(*voter, &quorum.group).is_none()).collect();
+        // During a change of the membership, both sets of voters need a majority (§6).
+        let spare = |servers: &[NodeId]| {
+            let spare_in = |voters: &Vec<NodeId>| {
+                voters
+                    .iter()
+                    .filter(|voter| servers.contains(voter))
+                    .count()
+                    .checked_sub(voters.len() / 2 + 1)
+            };
+            let outgoing = if quorum.outgoing.is_empty() { &quorum.voters } else { &quorum.outgoing };
+            spare_in(&quorum.voters).min(spare_in(outgoing))
+        };
+        let can_lead = |leader: &NodeId| {
+            let followers: Vec<_> =
+                healthy.iter().copied().filter(|other| self.are_linked(*leader, *other)).collect();
+            spare(&followers).is_some()
+        };
+        spare(&self.fully_linked(&healthy)).or_else(|| healthy.iter().any(can_lead).then_some(0))
+    }
+
+    /// Leaves out the server with the most missing links until all others reach each other. Finding the largest such set
+    /// would take exponential time, and this differs from it only if many links are missing.
+    fn fully_linked(&self, servers: &[NodeId]) -> Vec<NodeId> {
+        let mut linked = servers.to_vec();
+        loop {
+            let missing =
+                |server: &NodeId| linked.iter().filter(|other| !self.are_linked(*server, **other)).count();
+            match linked.iter().copied().max_by_key(missing).filter(|worst| missing(worst) > 0) {
+                Some(worst) => linked.retain(|server| *server != worst),
+                None => return linked,
+            }
+        }
+    }
+
+    /// Describes the missing connections between servers that answer, unless a condition does so already.
+    fn missing_links(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (from, status) in self.servers {
+            let is_reported = |to| {
+                status.conditions.iter().any(|it| it.kind == Kind::Disconnected && it.server == Some(to))
+            };
+            let others = status.addresses.keys().copied().filter(|to| self.servers.contains_key(to));
+            let missing = others.filter(|to| !self.reaches(*from, *to) && !is_reported(*to));
+            lines.extend(missing.map(|to| format!("{from} {}", Impairment::NoConnection(to))));
+        }
+        lines
+    }
+
+    fn reaches(&self, from: NodeId, to: NodeId) -> bool {
+        from == to || self.servers.get(&from).is_some_and(|server| server.connected.contains(&to))
+    }
+
+    /// Each server sends over its own connection, so a request and its response need both.
+    fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
+        self.reaches(one, other) && self.reaches(other, one)
+    }
+}

@@ -1,0 +1,160 @@
+//! Judges clusters whose statuses are made up.
+
+use super::*;
+use crate::admin::{Failure, FailureCause, MemberStatus, Method, ReplicaRole, ReplicaStatus};
+
+fn ids(servers: &[u64]) -> Vec<NodeId> {
+    servers.iter().copied().map(NodeId).collect()
+}
+
+fn quorum(group: &str, voters: &[u64], impaired: &[u64]) -> Quorum {
+    Quorum { group: group.to_owned(), voters: ids(voters), outgoing: Vec::new(), impaired: ids(impaired) }
+}
+
+/// Returns the statuses of a healthy cluster in which the first servers vote.
+fn cluster(servers: u64, voters: u64) -> Vec<ServerStatus> {
+    let all = || (1..=servers).map(NodeId);
+    let members: Vec<_> = all().map(|id| MemberStatus { id, ..MemberStatus::default() }).collect();
+    let server = |id| ServerStatus {
+        id,
+        main: ReplicaStatus { leader: Some(NodeId(1)), members: members.clone(), ..ReplicaStatus::default() },
+        addresses: all().map(|id| (id, id.to_string())).collect(),
+        connected: all().filter(|other| *other != id).collect(),
+        quorums: vec![quorum(MAIN_GROUP, &Vec::from_iter(1..=voters), &[])],
+        ..ServerStatus::default()
+    };
+    all().map(server).collect()
+}
+
+fn status(servers: &[ServerStatus]) -> ClusterStatus {
+    ClusterStatus::of(servers.iter().map(|server| (server.id.to_string(), Ok(server.clone()))).collect())
+}
+
+fn health(servers: &[ServerStatus]) -> Health {
+    status(servers).health
+}
+
+fn cut(servers: &mut [ServerStatus], from: usize, to: u64) {
+    servers[from - 1].connected.retain(|other| other.0 != to);
+}
+
+#[test]
+fn a_healthy_cluster_can_lose_a_minority_of_its_voters() {
+    let tolerances = [1, 2, 3, 4, 5].map(|voters| health(&cluster(5, voters)).fault_tolerance);
+    assert_eq!(tolerances, [0, 0, 1, 1, 2].map(Some), "the other servers are learners");
+    assert_eq!(health(&cluster(5, 3)).problems, [""; 0]);
+    assert_eq!(health(&cluster(5, 3)[..3]).fault_tolerance, Some(1), "the learners are down");
+    let without_two = health(&cluster(3, 3)[..1]);
+    assert!(without_two.fault_tolerance.is_none() && !without_two.problems.is_empty());
+}
+
+#[test]
+fn l5_missing_link_between_followers_counts_even_in_one_direction() {
+    let mut servers = cluster(3, 3);
+    cut(&mut servers, 2, 3);
+    assert_eq!(health(&servers).fault_tolerance, Some(0));
+    assert_eq!(health(&servers).problems, ["n2 has no connection to n3"]);
+}
+
+#[test]
+fn the_worst_group_counts_and_faults_in_different_groups_do_not_add_up() {
+    let mut servers = cluster(5, 5);
+    servers[0].quorums.push(quorum("a", &[1, 2, 3], &[1]));
+    servers[1].quorums.push(quorum("b", &[1, 2, 3], &[2]));
+    assert_eq!(health(&servers).to_string(), "The cluster can take no more failures, because of the group a");
+    servers[2].quorums.push(quorum("b", &[1, 2, 3], &[3]));
+    assert_eq!(health(&servers).to_string(), "There is no majority of healthy servers in the group b");
+}
+
+#[test]
+fn both_halves_of_a_joint_membership_need_a_majority() {
+    let mut servers = cluster(5, 5);
+    servers[0].quorums[0].outgoing = ids(&[1, 2]);
+    assert_eq!(health(&servers).fault_tolerance, Some(0));
+}
+
+#[test]
+fn a_server_is_behind_by_what_the_same_table_shows() {
+    let mut servers = cluster(4, 4);
+    servers.truncate(2);
+    servers[0].main.role = ReplicaRole::Leader;
+    for (member, matched) in servers[0].main.members.iter_mut().zip([563, 563, 500, 0]) {
+        member.matched = Some(matched);
+    }
+    (
+        servers[0].main.committed,
+        servers[0].main.applied,
+        servers[1].main.committed,
+        servers[1].main.applied,
+    ) = (563, 563, 515, 515);
+    assert_eq!(
+        health(&servers).behind,
+        [(1, 0), (2, 48), (3, 63)].map(|(id, behind)| (NodeId(id), behind)).into(),
+        "the leader knows nothing about n4"
+    );
+}
+
+#[test]
+fn voters_are_checked_by_the_rules_of_the_fault_tolerance() {
+    let mut servers = cluster(4, 4);
+    servers[0].quorums.push(quorum("a", &[1, 2, 3], &[3]));
+    cut(&mut servers, 2, 4);
+    let status = status(&servers);
+    let servers = Voters::new(&status.servers);
+    assert_eq!(servers.check(MAIN_GROUP, &ids(&[1, 3])), Ok(()));
+    assert_eq!(servers.check("a", &ids(&[1, 2, 3])), Ok(()));
+    assert_eq!(servers.check("a", &ids(&[1, 3])), Err((NodeId(3), Impairment::NotFollowing)));
+    assert_eq!(servers.check(MAIN_GROUP, &ids(&[1, 5])), Err((NodeId(5), Impairment::NoAnswer)));
+    assert_eq!(
+        servers.check(MAIN_GROUP, &ids(&[2, 4])),
+        Err((NodeId(2), Impairment::NoConnection(NodeId(4))))
+    );
+}
+
+#[test]
+fn halted_replicas_are_accepted_only_in_a_group_without_a_healthy_one() {
+    let accepts = |impaired: &[u64], halted: usize| {
+        let mut servers = cluster(3, 3);
+        servers[0].quorums.push(quorum("a", &[1, 2, 3], impaired));
+        let (method, cause, message) = (Method::Apply, FailureCause::Panic, String::new());
+        let failure = Failure { group: "a".to_owned(), index: 7, method, cause, message, command: None };
+        servers[..halted].iter_mut().for_each(|report| report.failures.push(failure.clone()));
+        Voters::new(&status(&servers).servers).accepting_failed_groups().check("a", &ids(&[1, 2, 3])).is_ok()
+    };
+    assert!(accepts(&[1, 2, 3], 3) && accepts(&[1, 2, 3], 2));
+    assert!(!accepts(&[1, 2], 2), "n3 has the only good state");
+    assert!(!accepts(&[1, 2, 3], 1), "the others are impaired for another reason");
+}
+
+/// Tries every set of missing links among five servers, and every set of failures that the result allows.
+#[test]
+fn after_the_promised_failures_a_majority_still_reaches_each_other() {
+    let pairs: Vec<(usize, usize)> = (0..5).flat_map(|one| (0..one).map(move |other| (one, other))).collect();
+    for missing in 0..1_u32 << pairs.len() {
+        let missing: Vec<_> =
+            (0..pairs.len()).filter(|bit| missing >> bit & 1 == 1).map(|bit| pairs[bit]).collect();
+        let mut servers = cluster(5, 5);
+        missing.iter().for_each(|(one, other)| cut(&mut servers, one + 1, *other as u64 + 1));
+        let is_quorum = |set: &u32| {
+            set.count_ones() == 3 && missing.iter().all(|(one, other)| set >> one & set >> other & 1 == 0)
+        };
+        let quorums: Vec<u32> = (0..32).filter(is_quorum).collect();
+        let fatal = (0..32_u32).filter(|failed| quorums.iter().all(|quorum| quorum & failed != 0));
+        let exact = fatal.map(u32::count_ones).min().unwrap().saturating_sub(1) as usize;
+        let promised = health(&servers).fault_tolerance.unwrap_or(0);
+        assert!(
+            promised == exact || (promised < exact && missing.len() > 2),
+            "{promised}, and not {exact}, without {missing:?}"
+        );
+    }
+}
+
+#[test]
+fn the_forecast_for_a_removal_counts_who_is_down_and_moves_replicas() {
+    let without =
+        |servers: &[ServerStatus], server| Health::without(&status(servers), NodeId(server)).fault_tolerance;
+    let mut servers = cluster(4, 4);
+    servers[0].quorums.push(quorum("a", &[1, 2, 3], &[]));
+    assert_eq!([without(&servers, 1), without(&cluster(3, 3), 1)], [Some(1), Some(0)]);
+    assert_eq!([without(&servers[..3], 4), without(&servers[..3], 3)], [Some(1), Some(0)], "n4 is down");
+}

@@ -1,0 +1,299 @@
+//! How an [`Admin`] reaches the servers. It sends the same requests whether one of them runs in its process or not.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde::de::DeserializeOwned;
+
+use super::{Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused};
+use crate::{
+    NodeId,
+    backup::{self, CopyError, Manifest, Output},
+    client::{ConnectionPool, Preference, Router, RpcError, Target, value_in},
+    env::{self, Instant, thread},
+    group::GroupId,
+    protocol::{AdminCommand, AdminRequest, Request, Response},
+    recovery::RecoveryError,
+    runtime::{Completion, Outcome, RefusalReason},
+    task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
+    typed::CallError,
+    util::backoff::Backoff,
+};
+
+/// An operation that a server has begun fails if for this time no server that knows a leader has responded. This is
+/// longer than the usual timeout, because a new leader may have to be elected during the operation, and a user who repeats
+/// it waits from the beginning.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The shortest and the longest pause before a request is repeated.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+/// The server in this process. It may have no address.
+pub(crate) trait LocalServer: Send + Sync {
+    fn id(&self) -> NodeId;
+
+    /// Serves a request that needs neither the disk nor a connection of its own.
+    fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response>;
+
+    fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError>;
+}
+
+/// The server that executes the operations.
+#[derive(Clone)]
+pub(super) enum Link {
+    Local(Arc<dyn LocalServer>),
+    /// The router stays with one server until that fails, because two servers that execute the same operation hinder each other.
+    Remote(Arc<Router>),
+}
+
+impl Admin {
+    pub(crate) fn local(server: Arc<dyn LocalServer>, pool: &Arc<ConnectionPool>, timeout: Duration) -> Self {
+        Self { pool: Arc::clone(pool), link: Link::Local(server), timeout }
+    }
+
+    pub(super) fn remote(pool: &Arc<ConnectionPool>, timeout: Duration) -> Self {
+        let link = Link::Remote(Router::new(pool, &Target::main(), Preference::First));
+        Self { pool: Arc::clone(pool), link, timeout }
+    }
+
+    /// Sends a request to the server with this id and this address.
+    pub(crate) async fn call(
+        &self,
+        server: NodeId,
+        address: &str,
+        request: &Request,
+    ) -> Result<Response, RpcError> {
+        match &self.link {
+            Link::Local(local) if local.id() == server => {
+                timeout(self.timeout, Arc::clone(local).serve(request.clone()))
+                    .await
+                    .ok_or(RpcError::NoResponse)
+            }
+            _ => self.pool.to_node(server, address).call(request, self.timeout).await,
+        }
+    }
+
+    /// Sends a request to all these servers at once. Returns the value of each, or the reason why there is none.
+    pub(crate) async fn ask_all<T: DeserializeOwned>(
+        &self,
+        servers: BTreeMap<NodeId, String>,
+        request: &AdminRequest,
+    ) -> BTreeMap<NodeId, Result<T, RpcError>> {
+        let request = &request.clone().into();
+        let ask = |(server, address): (NodeId, String)| async move {
+            (server, self.call(server, &address, request).await.and_then(value_in))
+        };
+        join_all(servers.into_iter().map(ask)).await.into_iter().collect()
+    }
+
+    /// Asks the servers that this admin knows for their statuses, and then those that they list.
+    pub(super) async fn collect_status(&self) -> Result<ClusterStatus, AdminError> {
+        let request = &AdminRequest::ServerStatus.into();
+        let ask = |address: String| async move {
+            let response = self.pool.to(&address).call(request, self.timeout).await;
+            (address, response.and_then(value_in::<ServerStatus>))
+        };
+        let mut answers = BTreeMap::new();
+        if let Link::Local(local) = &self.link {
+            let own = value_in::<ServerStatus>(Arc::clone(local).serve(request.clone()).await);
+            answers.insert(own.as_ref().map(|own| own.address.clone()).unwrap_or_default(), own);
+        }
+        loop {
+            // The servers that the user has given may have been replaced, so begin with the members of the last time.
+            let listed: Vec<_> = answers.values().flatten().flat_map(|it| it.addresses.clone()).collect();
+            let is_missing = |id: &NodeId| answers.values().flatten().all(|status| status.id != *id);
+            let mut next: Vec<_> = match (listed.is_empty(), self.pool.members()) {
+                (false, _) => {
+                    listed.into_iter().filter(|(id, _)| is_missing(id)).map(|(_, address)| address).collect()
+                }
+                (true, members) if answers.is_empty() && !members.is_empty() => members,
+                (true, _) => self.pool.seeds(),
+            };
+            next.retain(|address| !address.is_empty() && !answers.contains_key(address));
+            if next.is_empty() {
+                break;
+            }
+            // Each round has the whole timeout. Otherwise one silent server would leave no time for the next round.
+            answers.extend(join_all(BTreeSet::from_iter(next).into_iter().map(ask)).await);
+            // A server of a predecessor may have responded before one of the restored cluster did.
+            for answer in answers.values_mut() {
+                if answer.as_ref().is_ok_and(|status| Some(status.cluster) != self.cluster_id()) {
+                    *answer = Err(RpcError::Refused("it belongs to another cluster".to_owned()));
+                }
+            }
+        }
+        if answers.values().all(Result::is_err) {
+            return Err(error_of(&answers));
+        }
+        let status = ClusterStatus::of(answers);
+        if let Link::Remote(_) = self.link {
+            self.pool.learn(status.addresses.values().cloned().collect(), status.leader.is_some());
+        }
+        Ok(status)
+    }
+
+    /// Returns the value from any server that can answer.
+    pub(super) fn ask_any<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, AdminError> {
+        value_in(self.request(&request.into(), false)?).or_else(|error| refused(error.to_string()))
+    }
+
+    /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if no server can be
+    /// reached, unless the request `resumes` an operation.
+    fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
+        let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
+        let (begin, mut pauses, mut is_running) =
+            (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0), resumes);
+        loop {
+            let (completion, ticket) = Completion::ticket();
+            let rest = limit.saturating_sub(begin.elapsed());
+            match &self.link {
+                Link::Local(local) => completion
+                    .complete(Outcome::Applied(Ok(block_on(Arc::clone(local).serve(request.clone()))))),
+                Link::Remote(router) => {
+                    router.send(request, Box::new(|it| completion.complete(Outcome::Applied(it))));
+                }
+            }
+            match block_on_timeout(ticket, rest)
+                .and_then(Outcome::applied)
+                .unwrap_or(Err(CallError::UNANSWERED))
+            {
+                Ok(Response::Failed(reason)) => return refused(reason),
+                // A router goes on to another server after this response.
+                Ok(Response::Refused { reason: RefusalReason::Stopped, .. }) => {
+                    return Err(AdminError::Aborted);
+                }
+                // If the connection was lost, the server may have stopped because it was removed.
+                Ok(Response::Refused { .. }) | Err(CallError::Unknown(_)) => is_running = true,
+                Ok(response) => return Ok(response),
+                Err(_) => {}
+            }
+            if !is_running || begin.elapsed() >= limit {
+                return Err(match &self.link {
+                    Link::Remote(router) if router.is_unauthenticated() => {
+                        AdminError::Unauthenticated(router.last_errors().to_string())
+                    }
+                    Link::Remote(router) => AdminError::Unreachable(router.last_errors().to_string()),
+                    Link::Local(_) => AdminError::Unreachable("this one knows no leader".to_owned()),
+                });
+            }
+            thread::sleep(pauses.next());
+        }
+    }
+
+    /// Returns the id of the server with this address or this id, such as `n3`.
+    pub(super) fn find_server(&self, server: &str) -> Result<NodeId, AdminError> {
+        match self.ask_any(AdminRequest::FindServer(server.to_owned())) {
+            // This program may reach the server under an address that the cluster does not know, for example a proxy.
+            Err(error @ AdminError::Refused(_)) if self.pool.seeds().iter().any(|seed| seed == server) => {
+                let response =
+                    block_on(self.pool.to(server).call(&AdminRequest::ServerStatus.into(), self.timeout));
+                response.and_then(value_in).map(|status: ServerStatus| status.id).or(Err(error))
+            }
+            found => found,
+        }
+    }
+
+    /// Returns the id of the group with this name. Unless it must be `current`, it is also found while the metadata have no leader.
+    pub(super) fn find_group(&self, name: &str, current: bool) -> Result<GroupId, AdminError> {
+        if name == MAIN_GROUP {
+            return Ok(GroupId::MAIN);
+        }
+        match self.request(&Request::FindGroup { name: name.to_owned(), must_exist: current }, false) {
+            Ok(Response::Group(group)) => Ok(group),
+            _ if !current => self.find_group(name, true),
+            other => unexpected(other?),
+        }
+    }
+
+    /// Has a server execute an operation, and waits for its end.
+    pub(super) fn execute(&self, command: AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        let request = AdminRequest::Execute { id: env::random_u64(), command }.into();
+        let (mut response, mut pauses) = (self.request(&request, false)?, Backoff::new(PAUSE.0, PAUSE.1, 0));
+        while let Response::InProgress(text) = response {
+            blocked_on.set(text);
+            thread::sleep(pauses.next());
+            response = self.request(&request, true)?;
+        }
+        match response {
+            Response::Done => Ok(()),
+            Response::Unknown => Err(AdminError::Aborted),
+            other => unexpected(other),
+        }
+    }
+
+    /// Tries one server after the other. The output is opened only when one of them answers.
+    pub(super) fn save_backup(
+        &self,
+        open: impl FnOnce() -> Result<Output, RecoveryError>,
+        blocked_on: &BlockedOn,
+    ) -> Result<(), AdminError> {
+        let addresses = if let Link::Remote(_) = self.link {
+            let ClusterStatus { addresses, servers, .. } = self.status()?;
+            let mut servers = Vec::from_iter(servers.into_values());
+            // Prefer a follower, and ask a server that is not ready last, because it would make this program wait.
+            servers.sort_by_key(|it| (it.readiness_failures().count(), it.main.role == ReplicaRole::Leader));
+            servers.iter().map(|server| addresses[&server.id].clone()).collect()
+        } else {
+            // If a server fails from which this one copies a group, everything is copied once more.
+            vec![String::new(); 2]
+        };
+        blocked_on.set("the backup waits until each group has a leader");
+        let mut output =
+            Counted { output: open().or_else(|error| refused(error.to_string()))?, bytes: 0, blocked_on };
+        let mut written = Err("no server can be reached".to_owned());
+        for address in addresses {
+            let copied = match &self.link {
+                Link::Local(local) => local.write_backup(&mut output),
+                Link::Remote(_) => {
+                    let download = self.pool.to(&address).download(&AdminRequest::Backup.into());
+                    download.map_err(Into::into).and_then(|download| backup::copy(download, &mut output))
+                }
+            };
+            let is_final = address.is_empty() && !matches!(copied, Err(CopyError::Source(_)));
+            written = copied.map_err(|error| error.to_string());
+            if written.is_ok() || is_final || !output.output.rewind() {
+                break;
+            }
+        }
+        output.output.finish(written).or_else(|error| refused(error.to_string()))
+    }
+}
+
+/// Tells the caller of a backup how far it is.
+struct Counted<'a> {
+    output: Output,
+    bytes: usize,
+    blocked_on: &'a BlockedOn,
+}
+
+impl Write for Counted<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        self.bytes += written;
+        self.blocked_on.set(format!("the backup has written {} MiB", self.bytes >> 20));
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+fn unexpected<T>(response: Response) -> Result<T, AdminError> {
+    refused(value_in::<()>(response).err().unwrap_or(RpcError::NoResponse).to_string())
+}
+
+/// Returns the error for servers of which none has answered.
+fn error_of(answers: &BTreeMap<String, Result<ServerStatus, RpcError>>) -> AdminError {
+    let errors = || answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().err()?)));
+    let text = errors().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ");
+    match errors().find(|(_, error)| matches!(error, RpcError::Forbidden(_))) {
+        Some((_, forbidden)) => AdminError::Refused(forbidden.to_string()),
+        None if errors().any(|(_, error)| error.is_of_credentials()) => AdminError::Unauthenticated(text),
+        None => AdminError::Unreachable(text),
+    }
+}

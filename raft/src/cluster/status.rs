@@ -1,0 +1,208 @@
+//! The status of this server, of its replicas and of the groups, and what it has last learned about the whole cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use super::{Cluster, watchdog::Impaired};
+use crate::{
+    NodeId,
+    admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
+    env::{self, Instant},
+    group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group, server_of},
+    health::Kind,
+    metadata::{MemberState, Placement},
+    replica::Replica,
+    runtime::{NodeStatus, RefusalReason},
+    util::millis,
+};
+
+/// A status describes at most this many replicas that have failed.
+const FAILURES_MAX: usize = 20;
+
+/// A server that is impaired in more groups than this is reported as impaired in all, so that a status stays small.
+const IMPAIRED_GROUPS_MAX: usize = 100;
+
+/// The pause after which the status of the cluster is collected again, and how long the other servers may take to answer.
+const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Cluster {
+    pub(super) fn name_of(&self, group: GroupId) -> String {
+        self.context.metadata.read().name_of(group)
+    }
+
+    /// Names a group for an operator.
+    pub(super) fn describe(&self, group: GroupId) -> String {
+        describe_group(&self.name_of(group))
+    }
+
+    /// Returns the status of this server, without waiting.
+    pub(crate) fn server_status(&self) -> ServerStatus {
+        let (impaired, context, main) = (self.check_progress(), &self.context, self.main_replica());
+        let (node, disk) = (self.main_status(), self.disk.lock().clone());
+        let (quorums, impaired) = self.quorums(&node, impaired);
+        let has_joined = |state| matches!(state, MemberState::Settled | MemberState::Changing);
+        let read_replicas =
+            context.metadata.read().members.matching(|it| it.is_learner && has_joined(it.state)).collect();
+        ServerStatus {
+            cluster: context.initial_members.cluster(),
+            id: context.server,
+            address: context.metadata.address_of(context.server).unwrap_or_default(),
+            library_version: env!("CARGO_PKG_VERSION").to_owned(),
+            clock_ms: env::unix_millis(),
+            uptime_ms: millis(self.started.elapsed()),
+            main: self.replica_status(&main, &node),
+            addresses: context.metadata.latest_addresses(),
+            read_replicas,
+            log_bytes: disk.room.used_bytes,
+            allocated_bytes: disk.room.allocated_bytes,
+            free_bytes: disk.room.free_bytes,
+            totals: main.node.totals(),
+            conditions: context.conditions.list(),
+            differences: self.differences(),
+            replicas_without_digest: context.digests.without_digest(),
+            failures: context
+                .failures
+                .halted()
+                .into_values()
+                .take(FAILURES_MAX)
+                .map(Arc::unwrap_or_clone)
+                .collect(),
+            events: self.events.list(),
+            connected: context.transport.iter().flat_map(|transport| transport.connected_peers()).collect(),
+            quorums,
+            impaired,
+        }
+    }
+
+    /// Returns the status of a replica, with the ids of servers. Operators do not know those of replicas.
+    pub(super) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
+        let (core, mut members) = (&node.core, node.members());
+        members.iter_mut().for_each(|member| member.id = server_of(member.id));
+        ReplicaStatus {
+            server: self.context.server,
+            role: node.role_of(core.id),
+            term: core.hard_state.term.0,
+            leader: core.leader.map(server_of),
+            is_quiesced: node.is_quiesced,
+            state_version: replica.state_version(),
+            known_state_version: replica.known_version(),
+            last: core.last_index.0,
+            committed: core.hard_state.commit.0,
+            applied: node.applied(),
+            members,
+            failure: node.failure.as_deref().cloned(),
+            // These are read after `applied`, so that none is missing up to there.
+            digests: self.context.digests.of(replica.group),
+            equal_at: self.findings.lock().equal_at.get(&replica.group).copied().unwrap_or(0),
+        }
+    }
+
+    /// Returns at most `max` named groups with greater ids than `after`.
+    pub(crate) fn group_statuses(&self, after: GroupId, max: usize) -> Vec<GroupStatus> {
+        let status = |(id, placement): (GroupId, &Placement)| {
+            let replica = self.replica(id).map(|replica| replica.node.status());
+            GroupStatus {
+                name: placement.name.clone(),
+                id,
+                servers: placement.members.iter().copied().map(server_of).collect(),
+                learners: placement.learners.iter().copied().map(server_of).collect(),
+                leader: replica.as_ref().and_then(|replica| replica.core.leader).map(server_of),
+                applied: replica.map(|replica| replica.applied()),
+                is_moving: !placement.is_settled,
+            }
+        };
+        self.context
+            .metadata
+            .read()
+            .groups
+            .named()
+            .filter(|(id, _)| *id > after)
+            .take(max)
+            .map(status)
+            .collect()
+    }
+
+    /// Returns the voters of all groups, and the servers that are impaired in all of them.
+    fn quorums(&self, main: &NodeStatus, mut impaired: Impaired) -> (Vec<Quorum>, Vec<NodeId>) {
+        let mut counts = BTreeMap::<NodeId, usize>::new();
+        impaired.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
+        counts.retain(|_, count| *count > IMPAIRED_GROUPS_MAX);
+        let everywhere: BTreeSet<_> =
+            counts.into_keys().chain(impaired.is_server_impaired.then_some(self.context.server)).collect();
+        let (mut quorums, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut add = |group: GroupId, name: &str, voters: &[NodeId], outgoing: &[NodeId]| {
+            let [voters, outgoing] =
+                [voters, outgoing].map(|nodes| nodes.iter().copied().map(server_of).collect::<BTreeSet<_>>());
+            let impaired: Vec<_> = impaired
+                .in_groups
+                .remove(&group)
+                .unwrap_or_default()
+                .difference(&everywhere)
+                .copied()
+                .collect();
+            if !impaired.is_empty() || seen.insert((voters.clone(), outgoing.clone())) {
+                let [voters, outgoing] = [voters, outgoing].map(Vec::from_iter);
+                quorums.push(Quorum { group: name.to_owned(), voters, outgoing, impaired });
+            }
+        };
+        let voters = &main.core.membership.voters;
+        add(GroupId::MAIN, MAIN_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
+        let voters = self.metadata_replica.node.status().core.membership.voters;
+        add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
+        for (group, placement) in self.context.metadata.read().groups.named() {
+            // Only a group that is moving has other voters than its placement. A replica without a leader may have missed the change.
+            let moving = (!placement.is_settled)
+                .then(|| self.replica(group))
+                .flatten()
+                .map(|it| it.node.status().core);
+            match moving.filter(|core| core.leader.is_some()).map(|core| core.membership.voters) {
+                Some(voters) => add(group, &placement.name, voters.incoming.nodes(), voters.outgoing.nodes()),
+                None => add(group, &placement.name, &placement.members, &[]),
+            }
+        }
+        (quorums, Vec::from_iter(everywhere))
+    }
+
+    /// Asks all servers for their statuses, and waits for `limit` if one hangs.
+    pub(super) fn collect_status(&self, limit: Duration) -> ClusterStatus {
+        // This server always answers.
+        self.admin(limit).status().unwrap_or_default()
+    }
+
+    /// Collects the status of the cluster again if it is old, and if the metrics or the dashboard show it.
+    pub(super) fn refresh_status(&self) {
+        let is_old = self.observed().is_none_or(|(at, _)| at.elapsed() >= REFRESH_PAUSE);
+        if is_old && self.is_observed.load(Ordering::Relaxed) {
+            let status = Arc::new(self.collect_status(REFRESH_TIMEOUT));
+            *self.observed.lock() = Some((Instant::now(), status));
+        }
+    }
+
+    /// Has this server collect the status of the cluster every few seconds from now on.
+    pub(crate) fn observe(&self) {
+        self.is_observed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the last status of the cluster, and when it was collected. This waits for nobody.
+    pub(crate) fn observed(&self) -> Option<(Instant, Arc<ClusterStatus>)> {
+        self.observed.lock().clone()
+    }
+
+    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
+    pub(super) fn explain(&self, group: GroupId, reason: RefusalReason, status: &ClusterStatus) -> String {
+        let reason = if reason == RefusalReason::Stopped { RefusalReason::NoLeader } else { reason };
+        let name = Some(self.name_of(group));
+        let mut conditions =
+            status.servers.values().flat_map(|server| server.conditions.iter().map(|it| (server.id, it)));
+        match conditions.find(|(_, it)| {
+            it.kind == Kind::DiskStalled || (it.kind == Kind::ReplicaStalled && it.group == name)
+        }) {
+            Some((server, stall)) if reason.is_retryable() => format!("{server} says: {}", stall.message),
+            _ => reason.to_string(),
+        }
+    }
+}
