@@ -49,7 +49,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         builder = builder.take_over();
     }
     if let Some(path) = arguments.secret_file {
-        builder = builder.secret_file(path);
+        builder = builder.secret_file(path)?;
     }
     if let Some(address) = arguments.dashboard {
         builder = builder.dashboard(address);

@@ -69,7 +69,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("The first two servers have added one job each.");
     println!("The third server sees both: {:?}\n", servers[2].read(|queue| queue.0.clone())?);
 
-    let leads = |server: &Server<Queue>| server.status().core.role == StateRole::Leader;
+    let leads = |server: &Server<Queue>| server.status().unwrap().core.role == StateRole::Leader;
     let leader = servers.iter().position(leads).ok_or("the leader has changed: run this again")?;
     println!("Server {} is the leader. It is killed.", leader + 1);
     let killed = Instant::now();

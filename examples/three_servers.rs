@@ -2,7 +2,7 @@
 
 use std::{error::Error, panic::resume_unwind, thread, time::Duration};
 
-use quorate::{Server, ServerBuilder, StateRole, server::ServerError, typed::State};
+use quorate::{Server, ServerBuilder, admin::ReplicaRole, server::ServerError, typed::State};
 use tempfile::TempDir;
 
 /// Servers that keep the same state, and their data. The data are deleted in the end.
@@ -49,11 +49,11 @@ impl<R: State> ThreeServers<R> {
     /// If the server had stopped before, by itself.
     pub fn kill_leader(&mut self) -> Result<String, Box<dyn Error>> {
         loop {
-            let leads = |server: &Server<R>| server.status().core.role == StateRole::Leader;
+            let leads = |server: &Server<R>| server.server_status().main.role == ReplicaRole::Leader;
             if let Some(leader) = self.servers.iter().position(leads) {
                 let leader = self.servers.remove(leader);
                 leader.stop()?;
-                return Ok(leader.report().address);
+                return Ok(leader.server_status().address);
             }
             // They are electing one.
             thread::sleep(Duration::from_millis(20));

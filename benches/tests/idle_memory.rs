@@ -54,7 +54,7 @@ fn a_quiesced_replica_needs_little_memory() {
     };
     let first = open("1").start(Empty).unwrap();
     let [second, third] =
-        ["2", "3"].map(|name| open(name).join(first.report().address).start(Empty).unwrap());
+        ["2", "3"].map(|name| open(name).join(first.server_status().address).start(Empty).unwrap());
     let servers = [first, second, third];
 
     let mut replicas: Vec<Group<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);

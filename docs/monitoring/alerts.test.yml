@@ -41,8 +41,16 @@ tests:
     input_series:
       - { series: 'quorate_conditions{job="jobs", instance="a", condition="disk_stalled", severity="critical"}', values: "0 1x10" }
       - { series: 'quorate_conditions{job="jobs", instance="b", condition="disk_stalled", severity="critical"}', values: "0x11" }
-      - { series: 'quorate_conditions{job="jobs", instance="b", condition="caller_refused", severity="notice"}', values: "1x11" }
+      - { series: 'quorate_events_total{job="jobs", instance="b", event="caller_refused_secret"}', values: "0+1x11" }
+      - { series: 'quorate_events_total{job="jobs", instance="b", event="overloaded"}', values: "0+1x11" }
     alert_rule_test:
+      - alertname: QuorateRepeatedEvent
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: jobs, instance: b, event: overloaded, severity: ticket }
+            exp_annotations:
+              summary: "b keeps having the event overloaded"
+              description: "The log of that server says what to do."
       - alertname: QuorateCriticalCondition
         eval_time: 5m
         exp_alerts:

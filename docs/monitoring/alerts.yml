@@ -48,6 +48,18 @@ groups:
           summary: "{{ $labels.instance }} has the condition {{ $labels.condition }}"
           description: "`quorate status` and the log of that server say what to do."
 
+      # Other events, such as a stranger who is refused, do no harm.
+      - alert: QuorateRepeatedEvent
+        expr: >-
+          max by (job, instance, event) (increase(quorate_events_total{
+          event=~"follower_diverged|snapshot_too_slow|message_too_large|address_taken|overloaded|clients_throttled|client_refused|log_lines_dropped"
+          }[2m])) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} keeps having the event {{ $labels.event }}"
+          description: "The log of that server says what to do."
+
       - alert: QuorateServerDown
         expr: sum by (job) (quorate_running) < max by (job) (quorate_voters)
         for: 5m

@@ -54,7 +54,7 @@ fn the_ledger_survives_restarts_and_loses_nothing_that_was_not_committed() {
             balance += amount;
             assert_eq!(post(&server, amount), balance);
         }
-        wait_until("the log is cut", || server.status().counters.snapshots_made > 0);
+        wait_until("the log is cut", || server.status().unwrap().counters.snapshots_made > 0);
     }
 }
 
@@ -71,7 +71,9 @@ fn a_server_that_joins_gets_the_ledger() {
     assert_eq!(joined.call(Command::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);
     // The log was compacted, so the new server needs a snapshot of the ledger.
-    wait_until("the state has come from the leader", || joined.status().counters.snapshots_restored > 0);
+    wait_until("the state has come from the leader", || {
+        joined.status().unwrap().counters.snapshots_restored > 0
+    });
 }
 
 #[test]
@@ -123,7 +125,7 @@ fn a_backup_of_the_ledger_is_restored() {
     let [old, file, new] = ["old", "backup", "new"].map(|name| directory.path().join(name));
     let server = start(builder(&old)).unwrap();
     post(&server, 7);
-    server.backup(&file).wait(PATIENCE).unwrap();
+    server.admin().backup(&file).wait(PATIENCE).unwrap();
     recovery::Backup::open(&file).unwrap().restore(&new, |_| {}).unwrap();
     assert_eq!(post(&start(builder(&new)).unwrap(), 1), 8);
 }

@@ -19,11 +19,12 @@ PROPOSE, READ, ROUTING = 0, 1, 2
 QUERY, LINEARIZABLE, IN_FOREGROUND = 0, 0, 0
 OPEN_SESSION, SESSION_COMMAND, CLOSE_SESSION = 0x31, 0x32, 0x34
 # The variants of responses, and of their fields.
-APPLIED, READ_RESULT, ROUTING_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER = 0, 1, 2, 3, 4, 5, 7
+APPLIED, READ_RESULT, ROUTING_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
+PERMANENT_RESPONSES = {6: "not understood", 15: "group removed", 16: "forbidden"}
 SESSION_APPLIED, SESSION_OPENED, SESSION_REFUSED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
-PERMANENT_REASONS = {2: "too large", 3: "unknown command", 12: "group removed", 15: "forbidden"}
-STATE_MACHINE_FAILED = 14
+PERMANENT_REASONS = {2: "too large", 3: "unknown command"}
+STATE_MACHINE_FAILED = 12
 
 SESSION_TIMEOUT_MS = 600_000
 # The client has only one command or read in flight, so its batches have one too.
@@ -157,12 +158,12 @@ class Client:
 
 def check_retryable(variant, response):
     """Raises an error if another attempt does not help. Returns the leader's address, if the response has it."""
-    if variant in (UNKNOWN, NO_MEMBER):
+    if variant in (UNKNOWN, NO_MEMBER, NO_REPLICA):
         return None
     if variant == FAILED:
         raise Error(response.text())
     if variant != REFUSED:
-        raise Error(f"the server cannot serve the request: response {variant}")
+        raise Error(f"the server cannot serve the request: {PERMANENT_RESPONSES.get(variant, variant)}")
     reason = response.number()
     if reason in PERMANENT_REASONS:
         raise Error(f"the server has refused the request: {PERMANENT_REASONS[reason]}")

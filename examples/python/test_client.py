@@ -22,9 +22,9 @@ LOGS = Path(os.environ["QUORATE_LOGS"])
 TIMEOUT = 60
 
 
-def quorate(*arguments):
+def quorate(*arguments, check=True):
     """Runs the command `quorate`, and returns what it prints."""
-    return subprocess.run([PROGRAMS / "quorate", *arguments], check=True, stdout=subprocess.PIPE).stdout
+    return subprocess.run([PROGRAMS / "quorate", *arguments], check=check, stdout=subprocess.PIPE).stdout
 
 
 def create_secrets(folder):
@@ -91,9 +91,10 @@ class ClientTest(unittest.TestCase):
     def leader(self):
         options = ["--server", ",".join(self.addresses), "--secret-file", self.folder / "cluster.secret"]
         for _ in range(10 * TIMEOUT):
-            for member in json.loads(quorate("members", "--json", *options)):
-                if member["role"] == "leader":
-                    return member["address"]
+            # The command also exits with an error if it has found a problem, such as a server that is still starting.
+            status = json.loads(quorate("status", "--json", *options, check=False) or "{}")
+            if leader := status.get("leader"):
+                return status["addresses"][str(leader)]
             time.sleep(0.1)
         self.fail("the cluster has no leader")
 

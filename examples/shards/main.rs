@@ -30,10 +30,14 @@ fn main() -> Result<(), Box<dyn Error>> {
         load.watch("All keys are in the servers' own state.", 3);
         (0..SLOTS).try_for_each(|slot| router().move_to(slot, slot % 4).map(drop))?;
         load.watch("Meanwhile, three of four slots have moved to other groups.", 0);
-        cluster.servers[0].balance_leaders().wait(Duration::from_secs(10))?;
+        cluster.servers[0].admin().balance_leaders().wait(Duration::from_secs(10))?;
         load.watch("The servers share the work:", 3);
-        for server in cluster.servers[0].loads() {
-            println!("  {} has led {:?}.", server.address, server.leads.unwrap_or_default());
+        for group in cluster.servers[0].admin().groups()? {
+            println!(
+                "  {} is led by {}.",
+                group.name,
+                group.leader.map_or("nobody".to_owned(), |id| id.to_string())
+            );
         }
         cluster.servers.remove(1).stop()?;
         load.watch("One of them is killed.", 3);

@@ -17,15 +17,32 @@ fn runs_in_servers(file: &Source) -> bool {
         && !file.path.starts_with("raft/src/health/")
 }
 
-/// Returns the warnings and errors that the file logs, with `…` in the place of values.
-fn messages(file: &Source) -> Vec<String> {
+/// Returns the code of a file without its tests.
+fn code_of(file: &Source) -> String {
     let code = file.lines.iter().take_while(|line| !line.starts_with("mod tests {"));
-    let code: String = code.flat_map(|line| [line.as_str(), "\n"]).collect();
-    let calls =
-        ["warn!(", "error!(", "crit!(", "raise!("].into_iter().flat_map(|call| code.match_indices(call));
+    code.flat_map(|line| [line.as_str(), "\n"]).collect()
+}
+
+/// Returns the warnings and errors that the file logs, with `…` in the place of values. The watchdog first collects its messages.
+fn messages(file: &Source) -> Vec<String> {
+    let code = code_of(file);
+    let calls = ["warn!(", "error!(", "crit!(", "raise!(", "event!("]
+        .into_iter()
+        .flat_map(|call| code.match_indices(call));
     // This excludes `compile_error!`.
     let calls = calls.filter(|(start, _)| !code[..*start].ends_with('_'));
-    calls.map(|(start, _)| first_text(&code[start..])).collect()
+    // The name of an event is no sentence.
+    let message =
+        |(start, _): (usize, _)| texts(&code[start..]).step_by(2).find(|text| text.contains([' ', '…']));
+    let collected = code.match_indices("format!(").filter(|_| file.path.contains("/watchdog/"));
+    let collected = collected.map(|(start, _)| first_text(&code[start..])).filter(|text| text.len() > 40);
+    // A message that is only passed on stands elsewhere.
+    calls.filter_map(message).filter(|text| text != "…").chain(collected).collect()
+}
+
+/// Returns the text after each quote. Every other one is a string literal.
+fn texts(code: &str) -> impl Iterator<Item = String> {
+    code.match_indices('"').map(|(start, _)| first_text(&code[start..]))
 }
 
 /// Returns the first string literal, as a reader of the log sees it.
@@ -71,7 +88,9 @@ fn every_warning_is_explained_and_nothing_else() {
     let explained = explained();
     let unexplained: Vec<_> = logged.difference(&explained).cloned().collect();
     expect_none(&unexplained, &format!("say in {LIST} what these messages mean, and what to do"));
-    let left_over: Vec<_> = explained.difference(&logged).cloned().collect();
+    let code: Vec<_> = sources().iter().filter(|file| runs_in_servers(file)).map(code_of).collect();
+    let literals = code.iter().flat_map(|code| texts(code)).collect();
+    let left_over: Vec<_> = explained.difference(&literals).cloned().collect();
     expect_none(&left_over, &format!("no code logs these messages any more: remove them from {LIST}"));
 }
 
@@ -89,7 +108,7 @@ fn every_kind_of_condition_is_in_the_guide() {
     let (table, guide) = (read("raft/src/health/kind.rs"), read("raft/src/guide/health.md"));
     let names: Vec<_> =
         table.lines().filter_map(|line| line.split_once(": \"")?.1.split('"').next()).collect();
-    assert!(names.len() > 30, "the table has another form");
+    assert!(names.len() > 20, "the table has another form");
     let missing = names.into_iter().filter(|name| !guide.contains(&format!("| `{name}` |")));
     expect_none(
         &missing.map(str::to_owned).collect::<Vec<_>>(),

@@ -89,12 +89,13 @@ impl Cluster {
             AdminRequest::Groups { after } => Response::of(&self.group_statuses(after, GROUPS_MAX)),
             AdminRequest::FindServer(server) => self.find_server(&server).await,
             AdminRequest::Execute { id, command } => self.follow_operation(id, command),
-            AdminRequest::ReplicaStatus(group) | AdminRequest::Digest(group) => {
-                match self.running_replica(group) {
-                    Some(replica) if request == AdminRequest::Digest(group) && group != GroupId::METADATA => {
-                        self.add_digest_entry(&replica).await
-                    }
-                    Some(replica) => Response::of(&self.replica_status(&replica, &replica.node.status())),
+            AdminRequest::ReplicaStatus(group) => match self.running_replica(group) {
+                Some(replica) => Response::of(&self.replica_status(&replica, &replica.node.status())),
+                None => self.no_replica(group),
+            },
+            AdminRequest::Digest(group) => {
+                match self.running_replica(group).filter(|_| group != GroupId::METADATA) {
+                    Some(replica) => self.add_digest_entry(&replica).await,
                     None => self.no_replica(group),
                 }
             }

@@ -189,7 +189,8 @@ struct Registry {
     /// the lock.
     counts: [AtomicU32; Kind::ALL.len()],
     alerts: Mutex<BTreeMap<Key, (Alert, Logger)>>,
-    events: Mutex<BTreeMap<&'static str, Events>>,
+    /// By their names, and by the other server, so that those about one do not hide those about another.
+    events: Mutex<BTreeMap<(String, Option<NodeId>), Events>>,
 }
 
 /// A handle of a registry, for the conditions of one group and about one other server.
@@ -258,9 +259,9 @@ impl Conditions {
     }
 
     /// Does the work of [`event`]. Returns whether the caller must log the event.
-    pub(crate) fn count_event(&self, name: &'static str) -> bool {
+    pub(crate) fn count_event(&self, name: &str) -> bool {
         let (mut all, now) = (self.0.registry.events.lock(), self.0.registry.created.elapsed());
-        let Events { count, series, limit } = all.entry(name).or_default();
+        let Events { count, series, limit } = all.entry((name.to_owned(), self.0.server)).or_default();
         *count += 1;
         *series = (if now < series.1 { series.0 } else { now }, now + FIRST_INTERVAL);
         now >= series.0 + self.0.delay.unwrap_or_default() && limit.allows(now)
@@ -368,8 +369,10 @@ impl Conditions {
         };
         let help = "What is wrong with this server now, by `condition` and `severity`: the number of groups or peers that have it";
         page.labelled_gauges("quorate_conditions", help, Kind::ALL.iter().map(count));
-        let events: Vec<_> =
-            self.0.registry.events.lock().iter().map(|(name, it)| (*name, it.count)).collect();
+        let mut events = BTreeMap::<String, u64>::new();
+        for ((name, _), Events { count, .. }) in &*self.0.registry.events.lock() {
+            *events.entry(name.clone()).or_default() += count;
+        }
         page.counters(
             "quorate_events",
             "How often each `event` has happened, also if it was not logged",

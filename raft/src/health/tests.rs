@@ -3,6 +3,12 @@
 use super::*;
 use crate::logging::discard;
 
+impl Conditions {
+    pub(crate) fn has_happened(&self, event: &str) -> bool {
+        self.0.registry.events.lock().contains_key(&(event.to_owned(), None))
+    }
+}
+
 const HOUR: Duration = Duration::from_secs(3600);
 
 const SECOND: Duration = Duration::from_secs(1);

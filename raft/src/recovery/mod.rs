@@ -12,7 +12,7 @@
 //!
 //! # fn example<R: Replicated>(server: &Server<R>) -> Result<(), Box<dyn std::error::Error>> {
 //! // On any server, while the cluster works.
-//! server.backup("queue.backup").wait(Duration::from_secs(600))?;
+//! server.admin().backup("queue.backup").wait(Duration::from_secs(600))?;
 //!
 //! // Anywhere. This reads all of the file, and checks it.
 //! println!("{}", Backup::open("queue.backup")?.verify()?);

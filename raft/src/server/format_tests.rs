@@ -17,11 +17,10 @@ use crate::{
         MemberReply, MetadataCommand, MetadataReply, NewMember, Skip, Supersede,
     },
     protocol::{
-        AdminRequest, Batch, BootstrapState, Comparison, DigestRequest, DigestResponse, GroupRequest, Read,
-        ReadResult, Reason, RepairRequest, ReplicaDigest, ReplicaSummary, Reply, Request, Response, Routing,
-        VersionSupport,
+        AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
+        ReplicaSummary, Reply, Request, Response, Routing, VersionSupport,
     },
-    runtime::Consistency,
+    runtime::{Consistency, RefusalReason},
     sessions::{SessionId, SessionRefusal, SessionResponse, SystemCommand},
     storage::{DamagedEntries, LogSummary},
     util::codec::{decode, encode},
@@ -59,23 +58,23 @@ fn admission() -> Admission {
     Admission {
         node: 4,
         initial_members: initial_members(),
-        addresses: [(1, address(1)), (4, address(4))].into(),
+        addresses: [(NodeId(1), address(1)), (NodeId(4), address(4))].into(),
         skipped: [300].into(),
     }
 }
 
-fn operations() -> Vec<AdminRequest> {
+fn operations() -> Vec<AdminCommand> {
     vec![
-        AdminRequest::RemoveServer(2),
-        AdminRequest::ReplaceServer { old: 2, new: 4 },
-        AdminRequest::TransferLeader { group: GROUP, to: 1 },
-        AdminRequest::MoveReplica { group: GROUP, old: 2, new: 4 },
-        AdminRequest::RemoveGroup(GROUP),
-        AdminRequest::BalanceLeaders,
-        AdminRequest::Rebuild { group: GROUP, server: 3, from: 1 },
-        AdminRequest::Skip { group: GROUP, index: 300 },
-        AdminRequest::Promote(4),
-        AdminRequest::Demote(2),
+        AdminCommand::RemoveServer(NodeId(2)),
+        AdminCommand::ReplaceServer { old: NodeId(2), new: NodeId(4) },
+        AdminCommand::TransferLeader { group: GROUP, to: NodeId(1) },
+        AdminCommand::MoveReplica { group: GROUP, old: NodeId(2), new: NodeId(4) },
+        AdminCommand::RemoveGroup(GROUP),
+        AdminCommand::BalanceLeaders,
+        AdminCommand::Rebuild { group: GROUP, server: NodeId(3), from: NodeId(1) },
+        AdminCommand::Skip { group: GROUP, index: 300 },
+        AdminCommand::Promote(NodeId(4)),
+        AdminCommand::Demote(NodeId(2)),
     ]
 }
 
@@ -84,32 +83,18 @@ fn requests() -> Vec<Request> {
         GroupRequest::Propose(Batch(vec!["command".into()])).to(GROUP),
         GroupRequest::Routing.to(GROUP),
         GroupRequest::AwaitLeader.to(GROUP),
-        GroupRequest::TransferLeader { to: 1 }.to(GROUP),
-        GroupRequest::Report.to(GROUP),
         Request::FindGroup { name: "orders".to_owned(), must_exist: true },
-        Request::FindServer(address(1)),
-        Request::Report,
-        Request::ListGroups { after: GROUP },
-        Request::LedGroups,
-        Request::Backup,
-        Request::CanExport(vec![GROUP]),
-        Request::Pause { millis: 300 },
-        Request::Export(vec![GROUP]),
-        Request::Join { new_member: new_member(), clock_ms: CLOCK_MS },
-        Request::Versions(vec![GROUP]),
-        Request::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
-        Request::Locate { server: 1, address: address(1) },
-        Request::Repair(RepairRequest::Summaries(vec![GROUP])),
-        Request::Repair(RepairRequest::Entries { group: GROUP, first: 300, last: 301 }),
-        Request::Repair(RepairRequest::State { group: GROUP, at_least: 300, is_chosen: true }),
-        Request::Forwarded { group: GROUP, request: GroupRequest::Propose(Batch(vec!["command".into()])) },
     ];
-    requests.extend(digest_steps().map(|request| Request::Digest {
-        group: GROUP,
-        server: 2,
-        id: 7,
-        request,
-    }));
+    let of_admins = [
+        AdminRequest::ServerStatus,
+        AdminRequest::ReplicaStatus(GROUP),
+        AdminRequest::Groups { after: GROUP },
+        AdminRequest::FindServer(address(1)),
+        AdminRequest::Digest(GROUP),
+        AdminRequest::Backup,
+    ];
+    requests.extend(of_admins.map(Request::Admin));
+    requests.extend(peer_requests().into_iter().map(Request::Peer));
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
         (Read::Watch { command: "command".into(), seen: "reply".into() }, Consistency::Lease),
@@ -125,7 +110,28 @@ fn requests() -> Vec<Request> {
         }
         .to(GROUP)
     }));
-    requests.extend(operations().into_iter().map(|request| Request::Admin { id: 7, request }));
+    requests.extend(operations().into_iter().map(|command| AdminRequest::Execute { id: 7, command }.into()));
+    requests
+}
+
+fn peer_requests() -> Vec<PeerRequest> {
+    let mut requests = vec![
+        PeerRequest::TransferLeader { group: GROUP, to: NodeId(1) },
+        PeerRequest::CanExport(vec![GROUP]),
+        PeerRequest::Pause { millis: 300 },
+        PeerRequest::Export(vec![GROUP]),
+        PeerRequest::Join { new_member: new_member(), clock_ms: CLOCK_MS },
+        PeerRequest::Versions(vec![GROUP]),
+        PeerRequest::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
+        PeerRequest::Locate { server: NodeId(1), address: address(1) },
+        PeerRequest::Summaries(vec![GROUP]),
+        PeerRequest::Entries { group: GROUP, first: 300, last: 301 },
+        PeerRequest::State { group: GROUP, at_least: 300, is_chosen: true },
+        PeerRequest::Forwarded {
+            group: GROUP,
+            request: GroupRequest::Propose(Batch(vec!["command".into()])),
+        },
+    ];
     let states = [
         BootstrapState::Willing {
             member: member(1),
@@ -136,20 +142,12 @@ fn requests() -> Vec<Request> {
         BootstrapState::Created(initial_members()),
         BootstrapState::Joining,
     ];
-    requests.extend(states.map(|state| Request::Bootstrap { from: address(1), state, clock_ms: CLOCK_MS }));
+    requests.extend(states.map(|state| PeerRequest::Bootstrap {
+        from: address(1),
+        state,
+        clock_ms: CLOCK_MS,
+    }));
     requests
-}
-
-fn digest_steps() -> [DigestRequest; 5] {
-    use DigestRequest::{ComputeNow, Expect, Fetch, Propose, Record};
-    let comparison = Comparison {
-        group: "orders".to_owned(),
-        index: 300,
-        equal_at: 7,
-        states: vec![vec![1, 2], vec![3]],
-        unchecked: [(4, "it is down".to_owned())].into(),
-    };
-    [Expect, Propose, ComputeNow, Fetch, Record(comparison)]
 }
 
 fn metadata_replies() -> Vec<MetadataReply> {
@@ -205,22 +203,19 @@ fn group_responses() -> Vec<Response> {
         ReadResult::Failed("why".to_owned()),
     ];
     let reasons = [
-        Reason::NoLeader,
-        Reason::NotLeader,
-        Reason::TooLarge { size: 300, max: 200 },
-        Reason::UnknownCommand,
-        Reason::Busy,
-        Reason::StorageFull,
-        Reason::TransferringLeadership,
-        Reason::Overwritten,
-        Reason::RefusedByLeader,
-        Reason::ReadTimeout,
-        Reason::Stopped,
-        Reason::VersionPending,
-        Reason::GroupRemoved,
-        Reason::NoReplica,
-        Reason::StateMachineFailed { index: 300 },
-        Reason::Forbidden { needs: crate::transport::tcp::Role::Admin },
+        RefusalReason::NoLeader,
+        RefusalReason::NotLeader,
+        RefusalReason::TooLarge { size: 300, max: 200 },
+        RefusalReason::UnknownCommand,
+        RefusalReason::Busy,
+        RefusalReason::StorageFull,
+        RefusalReason::TransferringLeadership,
+        RefusalReason::Overwritten,
+        RefusalReason::RefusedByLeader,
+        RefusalReason::ReadTimeout,
+        RefusalReason::Stopped,
+        RefusalReason::VersionPending,
+        RefusalReason::StateMachineFailed { index: 300 },
     ];
     let mut responses = vec![Response::Routing(Routing {
         members: vec![address(1), address(2)],
@@ -248,29 +243,19 @@ fn responses() -> Vec<Response> {
         Response::Done,
         Response::InProgress("why".to_owned()),
         Response::Group(GROUP),
-        Response::Server(4),
-        Response::Report("{}".into()),
-        Response::LedGroups(vec![(GROUP, 1000)]),
-        Response::Obstacles(vec![None, Some(Reason::NoLeader)]),
-        Response::Committed(vec![(GROUP, 300)]),
-        Response::Chunk("chunk".into()),
-        Response::Bootstrap { state: BootstrapState::Joining, clock_ms: CLOCK_MS },
-        Response::Admitted(admission()),
-        Response::Removed,
-        Response::Summaries { server: 1, replicas: vec![None, Some(replica_summary())], lost: vec![3] },
-        Response::Entries(vec!["entry".into()]),
-        Response::Located { server: 1, addresses: [(1, address(1))].into() },
         Response::Members(vec![address(1), address(4)]),
-        Response::Versions(vec![VersionSupport { known: 3, needed: 2 }]),
-        Response::Promised(vec![NodeId(1), NodeId(4)]),
+        Response::NoReplica,
+        Response::GroupRemoved,
+        Response::Forbidden(crate::transport::tcp::Role::Admin),
+        Response::Chunk("chunk".into()),
+        Response::Entries(vec!["entry".into()]),
+        Response::Removed,
+        Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
+        Response::of(&admission()),
+        Response::of(&(NodeId(1), [None, Some(replica_summary())], [NodeId(3)])),
+        Response::of(&[VersionSupport { known: 3, needed: 2 }]),
+        Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: 300 })]),
     ];
-    let digest =
-        ReplicaDigest { index: 300, value: u64::MAX, program: 5, version: 2, layout: 6, equal_at: 7 };
-    let progress = {
-        use DigestResponse::{Computed, Computing, Ready, Unavailable};
-        [Ready { is_active_leader: true }, Computing, Computed(digest), Unavailable("it is down".to_owned())]
-    };
-    responses.extend(progress.map(Response::Digest));
     responses.extend(group_responses());
     responses
 }
@@ -382,7 +367,7 @@ fn a_server_knows_itself_from_an_identity_of_every_version() {
 #[test]
 fn replicas_understand_system_commands_of_every_version() {
     use SystemCommand::{BeginEpoch, BeginVersion, Digest, Skipped};
-    check(&SYSTEM_COMMANDS, &[BeginEpoch(CLOCK_MS), BeginVersion(2), Digest(7), Skipped]);
+    check(&SYSTEM_COMMANDS, &[BeginEpoch(CLOCK_MS), BeginVersion(2), Digest, Skipped]);
     check(&METADATA_COMMANDS, &metadata_commands());
     check(&METADATA_REPLIES, &metadata_replies());
 }

@@ -32,7 +32,7 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let server = Server::open("data/1")
 //!     .listen("10.0.0.1:7000")
-//!     .secret_file("cluster.secret")
+//!     .secret_file("cluster.secret")?
 //!     .cluster(["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"]) // the same line on all three
 //!     .start(Queue::default())?;
 //!
@@ -153,7 +153,7 @@ impl<R: State> Server<R> {
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let addresses = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
     /// // This server has groups, but no state of its own.
-    /// let server = Server::open("data/1").listen(addresses[0]).secret_file("cluster.secret").cluster(addresses).start(())?;
+    /// let server = Server::open("data/1").listen(addresses[0]).secret_file("cluster.secret")?.cluster(addresses).start(())?;
     /// let orders = server.group("orders").start(Orders::default())?;
     /// orders.call(17)?;
     /// # Ok(())

@@ -22,7 +22,7 @@ fn backups_of_every_version_can_be_restored() {
         assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
         assert_eq!(server.group("more").start(Counter::default()).unwrap().call(7).unwrap(), 7);
         let file = made.path().join("backup");
-        server.backup(&file).wait(std::time::Duration::from_secs(60)).unwrap();
+        server.admin().backup(&file).wait(std::time::Duration::from_secs(60)).unwrap();
         fs::copy(file, &latest).unwrap();
     }
     for name in FILES {

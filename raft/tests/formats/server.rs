@@ -51,7 +51,7 @@ fn servers_of_every_version_go_on_where_they_were() {
         let server = server(made.path()).start(Counter::default()).unwrap();
         assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
         // Until the log holds a snapshot, with commands after it.
-        while server.status().counters.snapshots_made == 0 {
+        while server.status().unwrap().counters.snapshots_made == 0 {
             server.call(0).unwrap();
         }
         server.call(0).unwrap();

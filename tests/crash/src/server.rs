@@ -18,7 +18,7 @@ use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
     Consistency, Group, Server, Status,
-    client::{AdminError, Operation},
+    admin::{AdminError, Operation},
     logging::{self, Level},
     runtime::StopReason,
     server::ServerError,
@@ -166,14 +166,16 @@ fn start_groups(
 fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str) {
     match request.split_once(' ') {
         Some(("remove", address)) => println!("{}", removal(server, address)),
-        Some(("transfer", address)) => println!("{}", outcome(&mut server.transfer(address))),
-        Some(("backup", file)) => println!("{}", outcome(&mut server.backup(file))),
+        Some(("transfer", address)) => {
+            println!("{}", outcome(&mut server.admin().group("main").transfer(address)))
+        }
+        Some(("backup", file)) => println!("{}", outcome(&mut server.admin().backup(file))),
         Some(("start", name)) => println!("{}", start_group(server, name)),
         Some(("panic", message)) => println!("{}", panic_in_read(server, message.to_owned())),
         Some(("values", group)) => println!("{}", values(server, groups, group.parse().unwrap_or_default())),
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
         None if request == "heap" => println!("{}", heap_bytes()),
-        None if request == "role" => println!("{}", server.status().core.role),
+        None if request == "role" => println!("{}", server.server_status().main.role),
         _ => println!("what is {request}?"),
     }
 }
@@ -203,14 +205,13 @@ fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
 
 /// Returns what the replica on this server has applied, and how many voters its group has.
 fn state(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) -> String {
-    let (digest, status) = match group.checked_sub(1).map(|position| groups.get(position)) {
-        None => (server.with_consistency(Consistency::Local).read(Registers::digest), server.status()),
+    let group = match group.checked_sub(1).map(|position| groups.get(position)) {
+        None => server.as_ref(),
         Some(None) => return "not started".to_owned(),
-        Some(Some(group)) => {
-            let Some(status) = group.status() else { return ELSEWHERE.to_owned() };
-            (group.with_consistency(Consistency::Local).read(Registers::digest), status)
-        }
+        Some(Some(group)) => group,
     };
+    let Some(status) = group.status() else { return ELSEWHERE.to_owned() };
+    let digest = group.with_consistency(Consistency::Local).read(Registers::digest);
     digest.map_or_else(|error| error.to_string(), |digest| format!("{digest} {}", voters(status.core)))
 }
 
@@ -234,7 +235,7 @@ fn voters(core: Status) -> usize {
 }
 
 fn removal(server: &Server<Registers>, address: &str) -> String {
-    let removed = server.remove(address).wait(TIMEOUT);
+    let removed = server.admin().remove(address).wait(TIMEOUT);
     // Before a server refuses to remove another one, it gets the current list of addresses.
     let is_gone = || server.addresses().iter().all(|(_, listed)| listed != address);
     match removed {

@@ -17,7 +17,7 @@ use std::{
 };
 
 use clap::Parser;
-use quorate::{Client, client::Admin};
+use quorate::{Client, admin::Admin};
 
 use crate::{
     registers::{Command, Registers},
@@ -110,9 +110,9 @@ fn replace_group(servers: &mut Servers, round: u64) -> Result<()> {
     }
     let admin = admin(&servers.member_addresses());
     if let Some(oldest) = round.checked_sub(GROUPS) {
-        admin.remove_group(group_name(oldest)).wait(TIMEOUT)?;
+        admin.group(group_name(oldest)).remove().wait(TIMEOUT)?;
     }
-    admin.reports()?;
+    admin.status()?;
     Ok(())
 }
 
@@ -122,7 +122,7 @@ fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
         (Command::Swap { register: number, value: round }, Command::Read { register: number });
     // The newest group may still be electing its leader.
     let group = client.group::<Registers>(group_name(round.saturating_sub(2 + number)));
-    for group in [&**client, &group] {
+    for group in [client.as_ref(), &group] {
         group.call(write)?;
         let seen = group.query(read)?;
         drop(group.watch_async(read, &seen));

@@ -78,7 +78,7 @@ impl Target {
             (config.disk.segment_bytes, config.tcp.timeout) = (1 << 20, TIMEOUT);
         });
         let server = builder.start(()).expect("a server");
-        let address = server.report().address;
+        let address = server.server_status().address;
         let client = Client::builder([&address]).timeout(TIMEOUT);
         let bystander = secret.into_iter().fold(client, |client, secret| client.secret(secret)).connect();
         Self { bystander, server, address, has_secret, _directory: directory }
@@ -93,7 +93,7 @@ fn first_bytes(choices: &mut Choices<'_>, server: &Server<()>) -> Vec<u8> {
     // The last two bytes are the purpose of the connection and the role of the caller.
     let mut bytes = [magic, &[0, version, choices.byte() % 6, choices.byte() % 5]].concat();
     // The cluster, the caller with its incarnation, the node that it calls, its limits, and its boot id.
-    for usual in [server.cluster_id(), 2, 1, server.status().core.id.0, 1 << 52 | 3_000, 1] {
+    for usual in [server.cluster_id(), 2, 1, server.server_status().id.0, 1 << 52 | 3_000, 1] {
         bytes.extend(if choices.below(4) == 3 { choices.number(&[usual]) } else { usual }.to_be_bytes());
     }
     bytes.extend(crc32fast::hash(&bytes).to_be_bytes());

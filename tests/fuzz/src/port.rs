@@ -74,7 +74,7 @@ impl Port {
         let group = server.group("g").start(Recorder::default()).expect("a group");
         group.with_timeout(TIMEOUT).call(None).expect("the group applies commands");
         server.call(None).expect("the server applies commands");
-        let address = server.report().address;
+        let address = server.server_status().address;
         let bystander = Client::builder([&address]).secret(of_client.clone()).timeout(TIMEOUT).connect();
         let credential = TcpOptions { secret: Some(of_client), timeout: TIMEOUT, ..TcpOptions::default() };
         let protected = protected(&server);
@@ -127,11 +127,11 @@ impl Port {
 fn protected(server: &Server<Recorder>) -> String {
     let groups: Vec<_> =
         server.groups().into_iter().map(|group| (group.id, group.name, group.servers)).collect();
-    let (epoch, status) = (server.read(|state| state.epoch), server.status());
-    format!(
-        "{:?}",
-        (server.addresses(), groups, epoch, status.core.membership, status.failure, status.stopped)
-    )
+    let (epoch, status) = (
+        server.read(|state| state.epoch),
+        server.status().map(|it| (it.core.membership, it.failure, it.stopped)),
+    );
+    format!("{:?}", (server.addresses(), groups, epoch, status))
 }
 
 /// Returns a request as in `docs/wire-format.md`. Random bytes would seldom get past the decoder, so most requests have a

@@ -8,11 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::{
-    Replicated, Server,
-    client::Admin,
-    transport::tcp::{Role, Secret},
-};
+use quorate::{Replicated, Server, admin::Admin, transport::tcp::{Role, Secret}};
 use quorate_examples::kv_store;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -66,7 +62,7 @@ impl ServerProcess {
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
         let server = Server::open(&self.data).listen(&self.address).cluster(&self.cluster);
-        let server = server.secret_file(&self.secret_file).start(kv_store::Store::default())?;
+        let server = server.secret_file(&self.secret_file)?.start(kv_store::Store::default())?;
         server.group(Batches::GROUP).start(Batches::default())?;
         Ok(server.run_until_signal()?)
     }
@@ -93,12 +89,12 @@ impl Store for Quorate {
     }
 
     fn leader(&self, _runtime: &Runtime) -> Option<Leader> {
-        let servers = Admin::builder(&self.addresses).secret(self.secret.clone()).connect().reports().ok()?;
-        let reports = servers.into_iter().map(|server| server.report.ok()).collect::<Option<Vec<_>>>()?;
-        let leader = reports.iter().find(|report| report.leader == Some(report.node))?;
+        let servers = Admin::builder(&self.addresses).secret(self.secret.clone()).connect().status().ok()?;
+        let reports = &servers.servers;
+let leader = reports.get(&servers.leader?)?;
         let server = self.addresses.iter().position(|address| *address == leader.address)?;
-        let followers = reports.iter().filter(|report| report.leader == leader.leader);
-        (followers.count() == SERVERS).then_some(Leader { server, term: leader.term })
+        let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
+        (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })
     }
 
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {

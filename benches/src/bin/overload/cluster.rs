@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Client, Replicated, Server, client::Admin, server::ServerReport};
+use quorate::{
+    Client, Replicated, Server,
+    admin::{Admin, ServerStatus},
+};
 use quorate_benches::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -94,11 +97,12 @@ impl Cluster {
     }
 
     /// Asks for the status, on new connections, and returns the report of the leader. Fails unless all servers answer.
-    pub(crate) fn leader(&self) -> Result<ServerReport, Failure> {
-        let servers = Admin::builder(&self.addresses).connect().reports()?;
-        let reports = servers.into_iter().map(|server| server.report).collect::<Result<Vec<_>, _>>()?;
-        let leaders = reports.into_iter().filter(|report| report.leader == Some(report.node));
-        Ok(leaders.max_by_key(|report| report.term).ok_or("there is no leader")?)
+    pub(crate) fn leader(&self) -> Result<ServerStatus, Failure> {
+        let mut status = Admin::builder(&self.addresses).connect().status()?;
+        if let Some((server, error)) = status.unreachable.first_key_value() {
+            return Err(format!("{server}: {error}").into());
+        }
+        Ok(status.leader.and_then(|leader| status.servers.remove(&leader)).ok_or("there is no leader")?)
     }
 
     /// Returns the greatest value of a line of `/proc/PID/status` among the servers, in bytes.

@@ -99,7 +99,7 @@ fn main() -> Result<ExitCode, Failure> {
 impl Arguments {
     /// Runs a case, and prints its results. Returns whether all of them are within their limits.
     fn run(&self, case: Case, cluster: &Cluster) -> Result<bool, Failure> {
-        let (time, term) = (Duration::from_secs(self.seconds), cluster.leader()?.term);
+        let (time, term) = (Duration::from_secs(self.seconds), cluster.leader()?.main.term);
         let allowed = formula(cluster.memory("VmRSS:")?, case);
         let Measurement { modest, statuses, throughput } = match case {
             Case::LargeQueries | Case::LargeReplies | Case::Writes => overload(case, cluster, time)?,
@@ -108,7 +108,7 @@ impl Arguments {
                 measure(case, cluster, 1_024, time, None)?
             }
         };
-        let (elections, peak) = (cluster.leader()?.term - term, cluster.memory("VmHWM:")?);
+        let (elections, peak) = (cluster.leader()?.main.term - term, cluster.memory("VmHWM:")?);
         let percentile = |share: usize| modest.times.get(modest.times.len().saturating_sub(1) * share / 100);
         let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
         let (requests, failures) = (modest.times.len(), modest.failures);
@@ -223,9 +223,9 @@ fn measure(
             found.statuses =
                 (found.statuses.0 + 1, found.statuses.1 + usize::from(cluster.leader().is_err()));
         }
-        cluster
-            .leader()
-            .map(|after| after.applied.saturating_sub(before.applied) as f64 / begin.elapsed().as_secs_f64())
+        cluster.leader().map(|after| {
+            after.main.applied.saturating_sub(before.main.applied) as f64 / begin.elapsed().as_secs_f64()
+        })
     })?;
     found.throughput =
         if load == Load::Query { clients.replies.into_inner() as f64 / time.as_secs_f64() } else { applied };

@@ -63,7 +63,7 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
     let with_state = inspect(&[]);
     assert!(with_state.output.contains("states/1-1\n  a state on disk, not checked"), "{with_state:?}");
 
-    let segment = std::path::PathBuf::from(json["segments"][0]["path"].as_str().unwrap());
+    let segment = PathBuf::from(json["segments"][0]["path"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
     let intact = std::fs::read(&segment).unwrap();
     // This is in the first record, which has a copy in the other zone.
@@ -98,7 +98,7 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
     let mut cluster = Cluster::of(3);
     cluster.servers[0].call(()).unwrap();
     wait_until("all have applied the same", || {
-        let ids: Vec<_> = cluster.servers.iter().map(|server| server.report().applied).collect();
+        let ids: Vec<_> = cluster.servers.iter().map(|server| server.server_status().main.applied).collect();
         ids.iter().all(|id| *id == ids[0])
     });
     cluster.servers.clear();
@@ -126,7 +126,7 @@ fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
     assert!(made.code == 0 && made.output.contains("What to do next"), "{made:?}");
 
     let address = &free_addresses(1)[0];
-    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file());
+    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     cluster.servers.push(builder.start(()).unwrap());
     wait_until("it leads a cluster of its own", || cluster.run_against(address, &["status"]).code == 0);
 }
@@ -153,7 +153,7 @@ fn a_new_cluster_begins_with_a_backup() {
     assert!(again.code == 1 && again.errors.contains("is not empty"), "{again:?}");
 
     let address = &free_addresses(1)[0];
-    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file());
+    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     let server = builder.start(()).unwrap();
     server.group("orders").timeout(PATIENCE).start(()).unwrap().call(()).unwrap();
     wait_until("the new cluster is healthy", || cluster.run_against(address, &["status"]).code == 0);

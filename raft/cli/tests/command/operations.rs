@@ -11,7 +11,7 @@ fn servers_join_and_are_replaced_and_removed() {
     // The command only waits for the join, and can be repeated.
     for _ in 0..2 {
         let ran = cluster.run(&["promote", &newcomers[0]]);
-        let expected = "{1} is a voter. The cluster then has 2 servers, and stops when any of them fails\n";
+        let expected = "{1} is a voter. The cluster can take no more failures\n";
         assert_eq!(with_names(&ran.output, &newcomers), expected, "{ran:?}");
     }
 
@@ -29,8 +29,15 @@ fn servers_join_and_are_replaced_and_removed() {
     cluster.addresses = newcomers;
     for server in ["n2", "n3"] {
         let transfer = cluster.run(&["transfer", server]);
-        assert_eq!((transfer.code, transfer.output), (0, format!("{server} leads\n")), "{}", transfer.errors);
+        assert_eq!(
+            (transfer.code, transfer.output),
+            (0, format!("{server} leads the group main\n")),
+            "{}",
+            transfer.errors
+        );
     }
+    let unasked = cluster.run(&["remove", "n3"]);
+    assert!(unasked.errors.contains("Afterwards: The cluster can take no more failures."), "{unasked:?}");
     let removed = cluster.run(&["remove", &cluster.addresses[1], "--yes"]);
     assert_eq!(with_names(&removed.output, &cluster.addresses), "removed {2}. It may be switched off\n");
     let last = cluster.run(&["remove", "n2", "--yes"]);
@@ -42,13 +49,15 @@ fn servers_join_and_are_replaced_and_removed() {
 fn a_read_replica_is_promoted_and_demoted() {
     let (cluster, newcomers) = (Cluster::of(1), free_addresses(1));
     let replica = cluster.builder(&newcomers[0]).join(&cluster.addresses[0]).learner().start(()).unwrap();
-    wait_until("it is a learner", || replica.report().role == "learner");
+    wait_until("it is a learner", || {
+        replica.server_status().main.role == quorate::admin::ReplicaRole::Learner
+    });
     let last = cluster.run(&["demote", "n1"]);
     assert!(last.code == 1 && last.errors.contains("n1 is the last voter"), "{last:?}");
 
     let promoted = cluster.run(&["promote", "n2"]);
-    assert!(promoted.output.starts_with("n2 is a voter. The cluster then has 2 servers"), "{promoted:?}");
+    assert!(promoted.output.starts_with("n2 is a voter. The cluster can take no more"), "{promoted:?}");
     let demoted = cluster.run(&["demote", "n1"]);
-    assert!(demoted.output.starts_with("n1 is a read replica. The cluster then has 1 server"), "{demoted:?}");
-    assert_eq!(replica.report().role, "leader");
+    assert!(demoted.output.starts_with("n1 is a read replica. The cluster can take no more"), "{demoted:?}");
+    assert_eq!(replica.server_status().main.role, quorate::admin::ReplicaRole::Leader);
 }

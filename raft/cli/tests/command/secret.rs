@@ -27,8 +27,10 @@ fn secrets_are_created_and_derived_and_only_that_of_an_admin_shows_the_status() 
     }
 
     let address = &free_addresses(1)[0];
-    let builder =
-        Server::open(data.path().join("data")).listen(address).secret_file(data.path().join("cluster"));
+    let builder = Server::open(data.path().join("data"))
+        .listen(address)
+        .secret_file(data.path().join("cluster"))
+        .unwrap();
     let _server = builder.start(()).unwrap();
     wait_until("an admin gets the status", || {
         quorate(&format!("status -s {address} --secret-file admin")).code == 0

@@ -26,10 +26,10 @@ fn status_shows_all_servers_and_what_is_wrong() {
     assert_eq!(lines[1], "The cluster can take 1 more failure");
 
     let report = json(&cluster.run(&["status", "--json"]));
-    assert_eq!(report["problems"], Value::Array(Vec::new()));
-    assert_eq!(report["fault_tolerance"], 1);
-    assert_eq!(report["servers"][2]["report"]["address"], cluster.addresses[2].as_str());
-    assert_eq!(report["servers"][1]["report"]["members"].as_array().unwrap().len(), 3);
+    assert_eq!(report["health"]["problems"], Value::Array(Vec::new()));
+    assert_eq!(report["health"]["fault_tolerance"], 1);
+    assert_eq!(report["servers"]["3"]["address"], cluster.addresses[2].as_str());
+    assert_eq!(report["servers"]["2"]["main"]["members"].as_array().unwrap().len(), 3);
 
     drop(cluster.servers.pop());
     wait_until("the others miss the third server", || {
@@ -40,8 +40,8 @@ fn status_shows_all_servers_and_what_is_wrong() {
             && ran.output.contains(" says: n3 does not answer")
     });
     let report = json(&cluster.run(&["status", "--json"]));
-    assert!(report["servers"][2]["trouble"].as_str().unwrap().contains("nobody answers there"));
-    assert_eq!(report["servers"][2]["report"], Value::Null);
+    assert!(report["unreachable"]["3"].as_str().unwrap().contains("nobody answers there"));
+    assert_eq!(report["servers"]["3"], Value::Null);
 
     let unsafe_removal = cluster.run(&["remove", "n2", "--yes"]);
     assert!(
@@ -72,13 +72,11 @@ fn members_and_groups_show_who_is_where() {
         .map(|server| server.group("orders").timeout(PATIENCE).start(()).unwrap())
         .collect();
     groups[0].call(()).unwrap();
-    wait_until("the group has a leader", || {
-        cluster.run(&["groups"]).output.contains("  g2     orders  127.")
-    });
+    wait_until("the group has a leader", || cluster.run(&["groups"]).output.contains("  g2     orders  n"));
     let members = cluster.run(&["members", "--group", "orders", "--json"]);
     let members = json(&members);
     let ids: Vec<_> =
-        members.as_array().unwrap().iter().map(|member| member["node"].as_u64().unwrap()).collect();
+        members.as_array().unwrap().iter().map(|member| member["id"].as_u64().unwrap()).collect();
     assert_eq!(ids, [1, 2, 3]);
     assert_eq!(json(&cluster.run(&["groups", "--json"]))[0]["name"], "orders");
 

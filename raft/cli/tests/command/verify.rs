@@ -29,6 +29,10 @@ fn replicas_that_differ_are_a_problem_until_they_are_rebuilt() {
     groups[0].call(()).unwrap();
     let difference = "the replicas of the group dice differ (n1 | n2 | n3) since an entry from ";
     for command in ["verify", "status"] {
+        // The servers compare the digests themselves, a moment later.
+        wait_until("it is a problem", || {
+            command == "verify" || cluster.run(&[command]).output.contains(difference)
+        });
         let ran = cluster.run(&[command]);
         assert!(
             ran.code == 5 && ran.output.contains(difference) && ran.output.contains("quorate rebuild"),

@@ -1,12 +1,13 @@
 //! Calls the public API of the library, and hides the type of the state from the rest of the simulation.
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
-    client::{Admin, AdminError, ClientBuilder, GroupLeadership},
+    admin::{Admin, AdminError, GroupStatus, ServerStatus},
+    client::{ClientBuilder, GroupLeadership},
     runtime::{NodeStatus, StopReason},
-    server::{Comparison, GroupOverview, ServerError},
+    server::ServerError,
     transport::tcp::{Role, Secret},
     typed::{CallError, OnDisk, State},
 };
@@ -71,6 +72,20 @@ pub(super) enum Bootstrap {
     Join(Vec<String>),
 }
 
+/// Where a named group runs, as one server knows it.
+#[derive(Clone, Debug)]
+pub(super) struct Placement {
+    pub(super) name: String,
+    pub(super) id: GroupId,
+    /// The addresses of its voters, and of its learners.
+    pub(super) servers: Vec<String>,
+    pub(super) learners: Vec<String>,
+    /// The servers with a replica of any kind.
+    pub(super) replicas: Vec<NodeId>,
+    pub(super) leader: Option<NodeId>,
+    pub(super) is_moving: bool,
+}
+
 /// A request to a group.
 #[derive(Clone, Debug)]
 pub(super) enum Request {
@@ -84,7 +99,7 @@ pub(super) enum Request {
     Watch(View),
 }
 
-/// An administrative operation. Servers are given by their addresses, and `None` is the main group.
+/// An administrative operation. Servers are given by their addresses.
 #[derive(Clone, Debug)]
 pub(super) enum AdminRequest {
     Promote(String),
@@ -95,7 +110,7 @@ pub(super) enum AdminRequest {
         new: String,
     },
     Transfer {
-        group: Option<String>,
+        group: String,
         to: String,
     },
     RemoveGroup(String),
@@ -128,9 +143,6 @@ pub(super) trait Handle: Send + Sync {
 
     /// Returns the state of the replica on this server. Only its [`View`] is copied, unless `is_complete` is true.
     fn local_state(&self, is_complete: bool) -> Result<Contents, CallError>;
-
-    /// Executes an operation on this group. Returns `None` for an operation on the whole cluster.
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>>;
 }
 
 /// A running server.
@@ -139,14 +151,12 @@ pub(super) trait AnyServer: Send + Sync {
     fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError>;
     fn cluster_id(&self) -> u64;
     fn addresses(&self) -> Vec<(NodeId, String)>;
-    fn groups(&self) -> Vec<GroupOverview>;
-    fn read_replicas(&self) -> Vec<u64>;
-    fn differences(&self) -> Vec<Comparison>;
+    fn groups(&self) -> Vec<Placement>;
+    fn server_status(&self) -> ServerStatus;
     fn status(&self) -> NodeStatus;
     fn stop(&self) -> Result<(), StopReason>;
 
-    /// Executes an operation on the whole cluster. Returns `None` for an operation on one group.
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>>;
+    fn admin(&self) -> Admin;
 }
 
 /// A ledger of any version, in memory or on disk.
@@ -257,32 +267,22 @@ pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<d
     Arc::new(name.map_or_else(|| Group::clone(client), |name| client.group(name)))
 }
 
-/// Executes an operation with a new [`Admin`].
-pub(super) fn administer(
-    plan: &Plan,
-    addresses: &[String],
-    cluster: u64,
-    request: &AdminRequest,
-) -> Result<(), AdminError> {
-    let admin = admin(plan, addresses, cluster);
+/// Executes an operation.
+pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), AdminError> {
     let mut operation = match request {
         AdminRequest::Promote(address) => admin.promote(address),
         AdminRequest::Demote(address) => admin.demote(address),
         AdminRequest::Remove(address) => admin.remove(address),
         AdminRequest::Replace { old, new } => admin.replace(old, new),
-        AdminRequest::Transfer { group: None, to } => admin.transfer(to),
-        AdminRequest::Transfer { group: Some(group), to } => admin.transfer_group(group, to),
-        AdminRequest::RemoveGroup(name) => admin.remove_group(name),
-        AdminRequest::MoveReplica { group, old, new } => admin.move_replica(group, old, new),
+        AdminRequest::Transfer { group, to } => admin.group(group).transfer(to),
+        AdminRequest::RemoveGroup(name) => admin.group(name).remove(),
+        AdminRequest::MoveReplica { group, old, new } => admin.group(group).replica(old).move_to(new),
         AdminRequest::BalanceLeaders => admin.balance_leaders(),
         AdminRequest::Inspect { servers } => {
-            admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).map(drop))?;
-            return have_answered(
-                admin.reports()?.iter().filter(|server| server.report.is_ok()).count(),
-                *servers,
-            );
+            admin.groups()?.iter().try_for_each(|group| admin.group(&group.name).status().map(drop))?;
+            return have_answered(admin.status()?.servers.len(), *servers);
         }
-        AdminRequest::Backup(path) => admin.backup(path, |_| ()),
+        AdminRequest::Backup(path) => admin.backup(path),
     };
     operation.wait(Duration::MAX)
 }
@@ -323,45 +323,47 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         self.server.addresses()
     }
 
-    fn groups(&self) -> Vec<GroupOverview> {
-        self.server.groups()
+    fn groups(&self) -> Vec<Placement> {
+        let addresses: BTreeMap<_, _> = self.server.addresses().into_iter().collect();
+        let placement = |group: GroupStatus| {
+            let [servers, learners] = [&group.servers, &group.learners]
+                .map(|ids| ids.iter().filter_map(|id| addresses.get(id)).cloned().collect());
+            let replicas = [group.servers, group.learners].concat();
+            Placement {
+                name: group.name,
+                id: group.id,
+                servers,
+                learners,
+                replicas,
+                leader: group.leader,
+                is_moving: group.is_moving,
+            }
+        };
+        self.server.groups().into_iter().map(placement).collect()
     }
 
     fn status(&self) -> NodeStatus {
-        self.server.status()
+        #[expect(clippy::expect_used, reason = "the library promises it")]
+        let mut status = self.server.status().expect("a server has a replica of the main group");
+        // A replica that is being restarted has stopped, but its server has not.
+        if std::mem::replace(&mut status.stopped, self.server.stop_reason()).is_some() {
+            status.core.leader = None;
+        }
+        status
     }
 
-    fn read_replicas(&self) -> Vec<u64> {
-        self.server.report().learners
-    }
-
-    fn differences(&self) -> Vec<Comparison> {
-        self.server.report().differences
+    fn server_status(&self) -> ServerStatus {
+        self.server.server_status()
     }
 
     fn stop(&self) -> Result<(), StopReason> {
         self.server.stop()
     }
 
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>> {
-        let mut operation = match request {
-            AdminRequest::Promote(address) => self.server.promote(address),
-            AdminRequest::Demote(address) => self.server.demote(address),
-            AdminRequest::Remove(address) => self.server.remove(address),
-            AdminRequest::Replace { old, new } => self.server.replace(old, new),
-            AdminRequest::RemoveGroup(name) => self.server.remove_group(name),
-            AdminRequest::BalanceLeaders => self.server.balance_leaders(),
-            AdminRequest::Inspect { servers } => {
-                drop((self.server.report(), self.server.metrics()));
-                return Some(have_answered(
-                    self.server.loads().iter().filter(|load| load.leads.is_some()).count(),
-                    *servers,
-                ));
-            }
-            AdminRequest::Backup(path) => self.server.backup(path),
-            _ => return None,
-        };
-        Some(operation.wait(Duration::MAX))
+    fn admin(&self) -> Admin {
+        // From now on, the server also collects the status of the cluster for its metrics.
+        drop(self.server.metrics().render());
+        self.server.admin().with_timeout(START_TIMEOUT)
     }
 }
 
@@ -411,20 +413,13 @@ impl<S: AnyLedger> Handle for Group<S> {
     }
 
     fn status(&self) -> Option<NodeStatus> {
-        self.status()
+        // The last status of a replica that is being restarted is out of date.
+        self.status().filter(|status| !matches!(status.stopped, Some(StopReason::Requested)))
     }
 
     fn local_state(&self, is_complete: bool) -> Result<Contents, CallError> {
         self.with_consistency(Consistency::Local).read(move |state| {
             if is_complete { state.as_ref().clone() } else { Contents::of_view(view(state)) }
-        })
-    }
-
-    fn administer(&self, request: &AdminRequest) -> Option<Result<(), AdminError>> {
-        Some(match request {
-            AdminRequest::Transfer { to, .. } => self.transfer(to).wait(Duration::MAX),
-            AdminRequest::MoveReplica { old, new, .. } => self.move_replica(old, new).wait(Duration::MAX),
-            _ => return None,
         })
     }
 }

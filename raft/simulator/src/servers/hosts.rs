@@ -241,7 +241,7 @@ impl Hosts {
     pub(super) fn leader_of(&self, group: usize) -> Option<usize> {
         self.all.iter().position(|host| {
             host.status().is_some_and(|status| match status.group(group) {
-                Some(overview) => overview.leader == Some(host.address()),
+                Some(overview) => overview.leader == Some(status.node),
                 None => group == 0 && status.leader == Some(status.node),
             })
         })

@@ -7,12 +7,13 @@ use std::{
     time::Duration,
 };
 
+use crate::{os, servers::api::Placement, violation::ensure};
 use parking_lot::Mutex;
 use quorate::{
     FencingToken, GroupId, NodeId, SessionUsage, StateError,
-    client::AdminError,
+    admin::{AdminError, Comparison},
     runtime::{Failure, StopReason},
-    server::{Comparison, GroupOverview, ServerError},
+    server::ServerError,
 };
 
 use super::{
@@ -25,7 +26,6 @@ use super::{
     shared::{Context, group_name},
     workload::leadership,
 };
-use crate::{os, violation::ensure};
 
 /// The interval at which the program publishes its status, and looks for groups to start.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_millis(200);
@@ -82,7 +82,7 @@ pub(super) struct Status {
     /// Whether the main group has other learners than these, or two sets of voters.
     pub(super) is_changing: bool,
     pub(super) addresses: BTreeMap<NodeId, String>,
-    pub(super) groups: Vec<GroupOverview>,
+    pub(super) groups: Vec<Placement>,
     /// What the sessions of the main group use.
     pub(super) sessions: Option<SessionUsage>,
     pub(super) differences: Vec<Comparison>,
@@ -111,7 +111,7 @@ impl Status {
     }
 
     /// Returns what the server knows about a named group.
-    pub(super) fn group(&self, group: usize) -> Option<&GroupOverview> {
+    pub(super) fn group(&self, group: usize) -> Option<&Placement> {
         let name = group_name(group)?;
         self.groups.iter().find(|overview| overview.name == name)
     }
@@ -123,11 +123,10 @@ impl Program {
         self.groups.lock().get(&group).cloned()
     }
 
-    /// Executes an operation, if necessary through the handle of this group. Returns whether replicas are still moving when
+    /// Executes an operation. Returns whether replicas are still moving when
     /// it is reported as done.
-    pub(super) fn administer(&self, group: usize, request: &AdminRequest) -> Result<bool, AdminError> {
-        let result = self.server.administer(request).or_else(|| self.group(group)?.1.administer(request));
-        result.unwrap_or(Err(AdminError::Aborted))?;
+    pub(super) fn administer(&self, request: &AdminRequest) -> Result<bool, AdminError> {
+        api::administer(&self.server.admin(), request)?;
         Ok(self.server.groups().iter().any(|group| group.is_moving))
     }
 
@@ -213,13 +212,7 @@ impl Program {
                 continue;
             };
             // A replica that this server must still have is only being restarted, for a skip, a rebuild or a repair.
-            let is_placed = |overview: &GroupOverview| {
-                let addresses = self.server.addresses();
-                let own = addresses.iter().find(|(node, _)| *node == server);
-                let is_own = |address: &String| own.is_some_and(|(_, own)| own == address);
-                overview.id == id
-                    && (overview.is_moving || overview.servers.iter().chain(&overview.learners).any(is_own))
-            };
+            let is_placed = |it: &Placement| it.id == id && (it.is_moving || it.replicas.contains(&server));
             if node.is_none() && (id == GroupId::MAIN || self.server.groups().iter().any(is_placed)) {
                 continue;
             }
@@ -253,7 +246,8 @@ impl Program {
                 return StateError::new(failure.to_string()).into();
             }
             let (core, members) = (&status.core, &status.core.membership);
-            let learners: BTreeSet<_> = self.server.read_replicas().into_iter().map(NodeId).collect();
+            let own = self.server.server_status();
+            let learners = BTreeSet::from_iter(own.read_replicas);
             let is_changing = members.voters.is_joint() || !members.learners.iter().eq(&learners);
             let status = Status {
                 at: context.now(),
@@ -272,7 +266,7 @@ impl Program {
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
                 sessions: status.session_usage,
-                differences: self.server.differences(),
+                differences: own.differences,
                 failures,
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };

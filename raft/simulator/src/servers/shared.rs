@@ -256,3 +256,8 @@ impl Context {
         (state.is_wanted, state.incarnation) = (true, state.incarnation + 1);
     }
 }
+
+/// Returns the name by which operators know a group.
+pub(crate) fn name_of(group: usize) -> String {
+    group_name(group).unwrap_or_else(|| quorate::admin::MAIN_GROUP.to_owned())
+}

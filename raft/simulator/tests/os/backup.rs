@@ -7,7 +7,8 @@ use std::sync::{
 
 use quorate::{
     FencingToken, LeadershipChange, Server, ServerBuilder,
-    client::{Admin, Client},
+    admin::Admin,
+    client::Client,
     logging::discard,
     recovery::{Backup, RecoveryPlan},
 };
@@ -42,7 +43,7 @@ fn tokens(directory: &str, work: impl FnOnce(&Server<Sum>)) -> [FencingToken; 2]
 #[test]
 fn a_restored_or_recovered_cluster_has_greater_tokens() {
     let scenario = || {
-        tokens("/old", |server| server.backup("/backup").wait(60 * SECOND).unwrap());
+        tokens("/old", |server| server.admin().backup("/backup").wait(60 * SECOND).unwrap());
         Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
         RecoveryPlan::of(["/old"]).unwrap().execute("/recovered", |_, _| {}).unwrap();
         // Each start needs an election. So the old cluster reaches terms of which the new ones know nothing.
@@ -74,9 +75,9 @@ fn start(os: &Os) -> (os::Process, Arc<Server<Sum>>) {
     });
     let [first, ..] = starting.map(|(process, started)| (process, started.join().unwrap()));
     let admin = Admin::builder(ADDRESSES).connect();
-    admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
+    admin.group("main").transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
     for (name, [_, leader]) in GROUPS {
-        admin.transfer_group(name, leader).wait(60 * SECOND).unwrap();
+        admin.group(name).transfer(leader).wait(60 * SECOND).unwrap();
     }
     first
 }
@@ -102,7 +103,7 @@ fn sums_in_backup(os: &Os, is_leader_cut_off: bool) -> [u64; 2] {
     }
     sleep(SECOND);
     let restored = process.spawn("backup", move || {
-        server.backup("/backup").wait(60 * SECOND).unwrap();
+        server.admin().backup("/backup").wait(60 * SECOND).unwrap();
         is_done.store(true, Ordering::Relaxed);
         Backup::open("/backup").unwrap().restore("/restored", |_| {}).unwrap();
         let restored = open("/restored").start(Sum::default()).unwrap();

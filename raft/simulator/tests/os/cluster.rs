@@ -2,12 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use quorate::{
-    Replicated, Server,
-    client::{Admin, Client},
-    recovery,
-    transport::tcp::Secret,
-};
+use quorate::{Replicated, Server, admin::Admin, client::Client, recovery, transport::tcp::Secret};
 use quorate_simulator::{
     disk::{Fault, Operation, Unsynced},
     os::{self, Config, Machine, Os, Outcome, Process, Task, sleep},
@@ -91,8 +86,8 @@ fn scenario(os: &Os) {
     let fourth = machine(os, 4);
     let restored = fourth.start_process("admin").spawn("main", || {
         let admin = Admin::builder(ADDRESSES).secret(secret()).connect();
-        admin.transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
-        admin.backup("/backup", |_| {}).wait(60 * SECOND).unwrap();
+        admin.group("main").transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
+        admin.backup("/backup").wait(60 * SECOND).unwrap();
         recovery::Backup::open("/backup").unwrap().restore("/data", |_| {}).unwrap();
     });
     restored.join().unwrap();
@@ -162,6 +157,7 @@ fn a_call_uses_its_whole_timeout_after_a_slow_attempt() {
         Admin::builder(ADDRESSES)
             .secret(secret())
             .connect()
+            .group("main")
             .transfer(ADDRESSES[0])
             .wait(60 * SECOND)
             .unwrap();

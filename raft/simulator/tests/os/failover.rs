@@ -24,7 +24,7 @@ struct Failover {
 }
 
 fn leads((_, server): &Running) -> bool {
-    server.status().core.role == StateRole::Leader
+    server.status().unwrap().core.role == StateRole::Leader
 }
 
 fn start(os: &Os, lease_reads: bool) -> Vec<Running> {

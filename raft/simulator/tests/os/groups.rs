@@ -3,11 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate::{
-    Replicated, Server, ServerBuilder,
-    client::{Admin, Client},
-    logging::discard,
-};
+use quorate::{Replicated, Server, ServerBuilder, admin::Admin, client::Client, logging::discard};
 use quorate_simulator::{
     disk::{Fault, Operation},
     os::{self, Config, Machine, Os, Process, sleep},
@@ -122,11 +118,11 @@ fn servers_are_added_and_removed_while_the_main_group_has_failed() {
 
         // A server that is lost cannot promise that it has not applied the command.
         servers[2].0.kill();
-        let index = fourth.run(|server| server.status().failure.unwrap().index);
-        let refusal = admin.skip(None, index).wait(60 * SECOND).unwrap_err().to_string();
+        let index = fourth.run(|server| server.status().unwrap().failure.unwrap().index);
+        let refusal = admin.group("main").skip(index).wait(60 * SECOND).unwrap_err().to_string();
         assert!(refusal.contains("remove it first"), "{refusal}");
         admin.remove(ADDRESSES[2]).wait(60 * SECOND).unwrap();
-        admin.skip(None, index).wait(60 * SECOND).unwrap();
+        admin.group("main").skip(index).wait(60 * SECOND).unwrap();
         fourth.run(|server| server.call(Command::Version)).unwrap();
     });
 }
@@ -149,12 +145,19 @@ fn a_follower_forwards_commands_again_after_its_replica_was_restarted() {
     with_cluster(|_, _, servers| {
         let at = servers
             .iter()
-            .position(|server| server.run(|it| it.status().core.leader != Some(it.status().core.id)))
+            .position(|server| {
+                server.run(|it| it.status().unwrap().core.leader != Some(it.status().unwrap().core.id))
+            })
             .unwrap();
         let call = |server: &Server<State>| (0..50).try_for_each(|_| server.call(Command::Version).map(drop));
         servers[at].run(call).unwrap();
         let admin = Admin::builder(ADDRESSES).connect();
-        admin.rebuild(None, ADDRESSES[at], ADDRESSES[(at + 1) % 3]).wait(60 * SECOND).unwrap();
+        admin
+            .group("main")
+            .replica(ADDRESSES[at])
+            .rebuild_from(ADDRESSES[(at + 1) % 3])
+            .wait(60 * SECOND)
+            .unwrap();
         servers[at].run(call).unwrap();
     });
 }
@@ -196,7 +199,11 @@ fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
     with_cluster(|_, _, _servers| {
         client().call(Command::Panic).unwrap_err();
         sleep(SECOND);
-        let mut rebuild = Admin::builder(ADDRESSES).connect().rebuild(None, ADDRESSES[0], ADDRESSES[1]);
+        let mut rebuild = Admin::builder(ADDRESSES)
+            .connect()
+            .group("main")
+            .replica(ADDRESSES[0])
+            .rebuild_from(ADDRESSES[1]);
         let refusal = rebuild.wait(SECOND).unwrap_err().to_string();
         assert!(refusal.contains("because its state has failed"), "{refusal}");
     });
@@ -209,7 +216,7 @@ fn an_operator_is_told_that_there_is_no_leader_right_after_the_majority_was_lost
         with_cluster(|_, _, mut servers| {
             let _last = servers.remove(last);
             servers.iter().for_each(|server| server.0.kill());
-            let mut transfer = Admin::builder([address]).connect().transfer(address);
+            let mut transfer = Admin::builder([address]).connect().group("main").transfer(address);
             let error = transfer.wait(60 * SECOND).unwrap_err().to_string();
             assert!(error.contains(&format!("{address}: it knows no leader")), "{error}");
         });
@@ -223,11 +230,12 @@ fn a_restart_that_lacks_a_file_descriptor_is_repeated() {
         let admin = Admin::builder(ADDRESSES).connect();
         for _ in 0..20 {
             machines[0].disk().fail_some(Operation::Open, Fault::NoDescriptors, 3);
-            let _may_fail = admin.rebuild(None, ADDRESSES[0], ADDRESSES[1]).wait(60 * SECOND);
+            let _may_fail =
+                admin.group("main").replica(ADDRESSES[0]).rebuild_from(ADDRESSES[1]).wait(60 * SECOND);
             machines[0].disk().stop_failing();
             sleep(SECOND);
-            let replicas = admin.reports().unwrap().remove(0).report.unwrap();
-            assert_ne!(replicas.role, "stopped");
+            let replicas = admin.status().unwrap().servers.pop_first().unwrap().1.main;
+            assert_ne!(replicas.role, quorate::admin::ReplicaRole::Stopped);
             servers[0].run(|server| server.call(Command::Version)).unwrap();
         }
     });

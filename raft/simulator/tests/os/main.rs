@@ -10,6 +10,7 @@ mod files;
 mod groups;
 mod network;
 mod overload;
+mod status;
 mod threads;
 mod updates;
 

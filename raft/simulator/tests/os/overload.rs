@@ -159,8 +159,10 @@ fn a_client_that_cannot_reach_the_leader_stops_moving_its_commands_between_slow_
         });
         let servers = starts.map(|start| start.join().unwrap());
         sleep(5 * SECOND);
-        let leader =
-            servers.iter().position(|it| it.status().core.leader == Some(it.status().core.id)).unwrap();
+        let leader = servers
+            .iter()
+            .position(|it| it.status().unwrap().core.leader == Some(it.status().unwrap().core.id))
+            .unwrap();
         os.set_refusing(outside.host(), machines[leader].host(), true);
         let client = outside.start_process("client").spawn("main", || {
             let client = Client::<Slow>::builder(ADDRESSES).connect();

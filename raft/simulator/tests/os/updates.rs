@@ -3,11 +3,7 @@
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate::{
-    Replicated, Server,
-    client::{Admin, Client},
-    logging::discard,
-};
+use quorate::{Replicated, Server, admin::Admin, client::Client, logging::discard};
 use quorate_simulator::{
     Random,
     disk::Unsynced,
@@ -107,9 +103,8 @@ fn client() -> Client<Counter<New>> {
 
 /// Returns the number of servers that say that they must be updated.
 fn outdated() -> usize {
-    let servers = Admin::builder(ADDRESSES).connect().reports().unwrap();
-    let reports = servers.into_iter().filter_map(|server| server.report.ok());
-    reports.filter(|report| format!("{report:?}").contains("Update this server")).count()
+    let servers = Admin::builder(ADDRESSES).connect().status().unwrap().servers;
+    servers.values().filter(|server| format!("{server:?}").contains("Update this server")).count()
 }
 
 fn run(seed: u64, scenario: impl FnOnce([Machine; 3], [Process; 3])) {
@@ -161,7 +156,7 @@ fn without_a_new_version_old_replicas_halt_and_continue_after_their_update() {
         processes[0].kill();
         start::<Unversioned>(&machines[0], None);
         sleep(2 * SECOND);
-        Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[0]).wait(60 * SECOND).unwrap();
+        Admin::builder(ADDRESSES).connect().group("main").transfer(ADDRESSES[0]).wait(60 * SECOND).unwrap();
         assert_eq!(client().call(New::Erase), Ok(2));
         sleep(2 * SECOND);
         assert_eq!(outdated(), 2);
@@ -170,7 +165,7 @@ fn without_a_new_version_old_replicas_halt_and_continue_after_their_update() {
             start::<Unversioned>(&machines[at], None);
         }
         sleep(5 * SECOND);
-        Admin::builder(ADDRESSES).connect().transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
+        Admin::builder(ADDRESSES).connect().group("main").transfer(ADDRESSES[1]).wait(60 * SECOND).unwrap();
         assert_eq!((client().call(New::Count), outdated()), (Ok(3), 0));
     });
 }

@@ -116,7 +116,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::open(directory.path()).start(()).unwrap();
         let peers = RemotePeers::new(&server.cluster.pool, &server.cluster.context, []);
-        peers.lost.borrow_mut().insert(9);
+        peers.lost.borrow_mut().insert(NodeId(9));
         assert_eq!([1, 9].map(|node| peers.is_lost(NodeId(node))), [false, true]);
     }
 }

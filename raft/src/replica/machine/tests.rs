@@ -47,7 +47,7 @@ impl Host {
             versions: Arc::default(),
             digests: Digests::new(None),
             is_changed: false,
-            last_at_start: crate::LogIndex::ZERO,
+            last_at_start: LogIndex::ZERO,
             is_digest_due: false,
         });
         let applied = machine.recover().unwrap();

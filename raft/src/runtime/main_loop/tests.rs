@@ -331,13 +331,13 @@ fn j27_full_queue_of_messages_keeps_no_report_waiting() {
 }
 
 #[test]
-fn slow_iteration_is_a_condition_if_there_is_a_leader() {
+fn slow_iteration_is_an_event_if_there_is_a_leader() {
     let mut bench = Bench::new(3);
     let mut is_slow_with = |message: Option<Message>| {
         message.into_iter().for_each(|message| bench.deliver(message));
         bench.main_loop.clock.pause.set(2 * TICK);
         bench.iterate();
-        bench.status().conditions().iter().any(|condition| condition.name == "slow_loop")
+        bench.node().driver.context.conditions.has_happened("slow_loop")
     };
     assert_eq!([is_slow_with(None), is_slow_with(Some(Bench::heartbeat()))], [false, true]);
 }

@@ -367,7 +367,6 @@ impl TcpTransport {
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
         self.attach_group(GroupId::DEFAULT, self.running.0.identity.node, inbox);
-        self.running.0.record_attached();
     }
 
     /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.

@@ -56,14 +56,11 @@ fn the_page_tells_of_all_servers_also_when_one_is_down() {
     let data = tempfile::tempdir().unwrap();
     let (servers, page) = cluster_with_page(data.path());
     servers[0].call(add("a")).unwrap();
-    let answering = |view: &Value| {
-        let servers = view["servers"].as_array().unwrap().iter();
-        servers.map(|server| server["trouble"].is_null()).collect::<Vec<_>>()
-    };
+    let answering = |view: &Value| ["1", "2", "3"].map(|id| view["servers"][id].is_object());
     wait_until("all servers have answered", || answering(&view(page)) == [true; 3]);
     let kinds = |view: &Value| {
         let events = view["events"].as_array().unwrap().clone();
-        events.into_iter().map(|event| event["kind"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
+        events.into_iter().map(|event| event[0]["kind"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     wait_until("the events are there", || {
         let kinds = kinds(&view(page));
@@ -74,7 +71,7 @@ fn the_page_tells_of_all_servers_also_when_one_is_down() {
 
     servers[2].stop().unwrap();
     wait_until("the third server is missed", || answering(&view(page)) == [true, true, false]);
-    assert_eq!(view(page)["servers"][2]["report"]["node"], 3, "what it last said is still there");
+    assert!(view(page)["unreachable"]["3"].is_string());
 }
 
 #[test]
@@ -83,14 +80,17 @@ fn a_follower_that_restarts_is_no_election_and_an_empty_log_is_small() {
     let servers = start(addresses.each_ref().map(|address| server(data.path(), address).cluster(&addresses)));
     let mut servers = Vec::from(servers.map(|server| server.unwrap().with_timeout(PATIENCE)));
     servers[0].call(add("a")).unwrap();
-    let follower = servers.iter().position(|server| server.report().role == "follower").unwrap();
+    let follower = servers
+        .iter()
+        .position(|server| server.server_status().main.role == quorate::admin::ReplicaRole::Follower)
+        .unwrap();
     drop(servers.remove(follower));
     let restarted = server(data.path(), &addresses[follower]).start(Words::default()).unwrap();
-    wait_until("it knows the leader", || restarted.report().leader.is_some());
-    let report = restarted.report();
+    wait_until("it knows the leader", || restarted.server_status().main.leader.is_some());
+    let report = restarted.server_status();
     let mut told = report.events.iter().filter(|event| event.text.contains("leads term"));
     assert!(told.all(|event| event.kind == "follow"), "{:?}", report.events);
-    assert!(report.disk.log_bytes < 100_000 && report.disk.allocated_bytes >= 1 << 20, "{:?}", report.disk);
+    assert!(report.log_bytes < 100_000 && report.allocated_bytes >= 1 << 20, "{report:?}");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn slow_and_many_visitors_hold_up_nobody() {
 fn a_page_for_everybody_is_warned_of() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::open(data.path()).dashboard("0.0.0.0:0").start(Words::default()).unwrap();
-    let events = server.report().events;
+    let events = server.server_status().events;
     assert!(
         events.iter().any(|event| event.kind == "warning" && event.text.contains("can read the dashboard"))
     );

@@ -34,8 +34,8 @@ fn serve(directory: &str, is_first: bool) {
         [1, 2, POISON].into_iter().for_each(|number| server.call(number).unwrap());
     }
     let Failure { index, cause, command, .. } = failure_of(&server);
-    assert_eq!((&cause[..], command.as_deref()), ("abort", Some("666")));
-    server.skip(index).wait(PATIENCE).unwrap();
+    assert_eq!((cause, command.as_deref()), (quorate::admin::FailureCause::Abort, Some("666")));
+    server.admin().group("main").skip(index).wait(PATIENCE).unwrap();
     assert_eq!(read_when_healed(&server, |state| state.0.clone()), [1, 2]);
 }
 

@@ -7,8 +7,8 @@ use super::*;
 /// Takes a backup, which must be incomplete, and restores it. Returns the names of the missing groups, and the new server.
 fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Server<List>) {
     let file = site.data.path().join("backup");
-    assert_refused(server.backup(&file).wait(PATIENCE), "is incomplete");
-    assert_refused(site.admin().backup(&file, |_| {}).wait(PATIENCE), "backup.incomplete is incomplete");
+    assert_refused(server.admin().backup(&file).wait(PATIENCE), "is incomplete");
+    assert_refused(site.admin().backup(&file).wait(PATIENCE), "backup.incomplete is incomplete");
     let restore = |backup: Backup| backup.restore(site.data.path().join("3"), |_| {});
     let refused = restore(Backup::open(&file).unwrap()).unwrap_err().to_string();
     assert!(refused.contains("lacks groups") && refused.contains("has failed"), "{refused}");
@@ -55,7 +55,7 @@ fn a_server_whose_replica_has_failed_takes_the_state_from_another_one() {
     failure_of(&servers[0]);
 
     let file = site.data.path().join("backup");
-    servers[0].backup(&file).wait(PATIENCE).unwrap();
+    servers[0].admin().backup(&file).wait(PATIENCE).unwrap();
     Backup::open(&file).unwrap().restore(site.data.path().join("3"), |_| {}).unwrap();
     assert_eq!(numbers(&site.start(3, BUGGY)), [POISON]);
 }

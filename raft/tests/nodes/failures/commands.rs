@@ -2,7 +2,10 @@
 
 use std::fs;
 
-use quorate::{Client, LeadershipChange};
+use quorate::{
+    Client, LeadershipChange,
+    admin::{FailureCause, Method},
+};
 
 use super::*;
 
@@ -13,9 +16,12 @@ fn a_skipped_command_stays_skipped_with_a_corrected_program_and_on_a_new_server(
     let index = poison(&first);
     for server in [&first, &second, &third] {
         let Failure { group, method, cause, message, command, .. } = failure_of(server);
-        assert_eq!([group, method, cause, message], ["", "apply", "panic", "an unlucky number"]);
+        assert_eq!(
+            (&group[..], method, cause, &message[..]),
+            ("main", Method::Apply, FailureCause::Panic, "an unlucky number")
+        );
         assert_eq!(command.as_deref(), Some(r#"{"Push":666}"#));
-        assert_eq!((server.report().applied, server.stop_reason().is_none()), (index - 1, true));
+        assert_eq!((server.server_status().main.applied, server.stop_reason().is_none()), (index - 1, true));
         let is_one = |line: &str| line.starts_with("quorate_groups_failed") && line.ends_with(" 1");
         assert!(server.metrics().render().lines().any(is_one));
         let local = Group::with_consistency(server, Consistency::Local);
@@ -24,7 +30,7 @@ fn a_skipped_command_stays_skipped_with_a_corrected_program_and_on_a_new_server(
     let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
     assert!(is_refused_as_failed(&client.call(Command::Push(9)).unwrap_err()));
 
-    site.skip(None, index).unwrap();
+    site.skip("main", index).unwrap();
     assert_eq!([&first, &second, &third].map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
     assert_eq!(client.call(Command::Push(3)), Ok(3));
     drop(third);
@@ -42,13 +48,16 @@ fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
     let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Command::Push(number)));
     let are_logged = calls.map(|mut call| call.wait(PATIENCE).unwrap_err().may_have_taken_effect());
     let index = failure_of(&server).index;
-    assert_refused(server.skip(index - 1).wait(PATIENCE), "has applied index");
-    assert_refused(server.skip(index + 1_000).wait(PATIENCE), "no replica has failed at");
-    server.skip(index).wait(PATIENCE).unwrap();
+    assert_refused(server.admin().group("main").skip(index - 1).wait(PATIENCE), "has applied index");
+    assert_refused(
+        server.admin().group("main").skip(index + 1_000).wait(PATIENCE),
+        "no replica has failed at",
+    );
+    server.admin().group("main").skip(index).wait(PATIENCE).unwrap();
     if are_logged[2] {
         let next =
             eventually("it fails again", || Some(failure_of(&server).index).filter(|next| *next > index));
-        server.skip(next).wait(PATIENCE).unwrap();
+        server.admin().group("main").skip(next).wait(PATIENCE).unwrap();
     }
     let expected = [Some(1), are_logged[1].then_some(2), are_logged[3].then_some(3)];
     assert_eq!(numbers(&server), Vec::from_iter(expected.into_iter().flatten()));
@@ -59,7 +68,7 @@ fn only_the_index_that_has_failed_can_be_skipped_and_later_commands_survive() {
         panic!("it was not refused")
     };
     let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
-    server.skip(index).wait(PATIENCE).unwrap();
+    server.admin().group("main").skip(index).wait(PATIENCE).unwrap();
     assert_eq!(poisoned.wait(PATIENCE), Err(CallError::Skipped));
 }
 
@@ -79,12 +88,13 @@ fn other_groups_go_on_and_all_of_it_survives_a_restart() {
     let [named, healthy, new] = ["named", "healthy", "new"].map(|name| groups(&servers, name));
     assert_eq!([&healthy[1], &new[2]].map(|group| group.call(Command::Push(7))), [Ok(1), Ok(1)]);
     assert_eq!(failure_of(&named[1]).group, "named");
-    let failed = servers[1].report().failures.into_iter().map(|failure| (failure.group, failure.index));
+    let failed =
+        servers[1].server_status().failures.into_iter().map(|failure| (failure.group, failure.index));
     assert_eq!(Vec::from_iter(failed), [(String::new(), in_main), ("named".to_owned(), in_named)]);
 
-    site.skip(Some("named"), in_named).unwrap();
+    site.skip("named", in_named).unwrap();
     assert_eq!(named.each_ref().map(numbers), [[1, 2]; 3].map(Vec::from));
-    site.skip(None, in_main).unwrap();
+    site.skip("main", in_main).unwrap();
     assert_eq!(servers.each_ref().map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
     assert_eq!(new.each_ref().map(numbers), [[7]; 3].map(Vec::from));
 }
@@ -93,10 +103,12 @@ fn other_groups_go_on_and_all_of_it_survives_a_restart() {
 fn a_corrected_server_takes_the_leadership_and_its_command_cannot_be_skipped() {
     let site = Site::new();
     let [first, second, third] = site.start_all([BUGGY, BUGGY, FIXED]);
-    first.transfer("n1").wait(PATIENCE).unwrap();
+    first.admin().group("main").transfer("n1").wait(PATIENCE).unwrap();
     let index = poison(&first);
-    wait_until("the corrected server leads", || third.report().role == "leader");
-    assert_refused(site.skip(None, index), "n3 has applied index");
+    wait_until("the corrected server leads", || {
+        third.server_status().main.role == quorate::admin::ReplicaRole::Leader
+    });
+    assert_refused(site.skip("main", index), "n3 has applied index");
     let client = Client::<List>::builder(&site.addresses[..3]).secret(secret()).timeout(PATIENCE).connect();
     assert_eq!(client.call(Command::Push(3)), Ok(4));
     drop(second);
@@ -109,9 +121,9 @@ fn a_server_that_is_down_must_be_removed_before_a_skip() {
     let [first, second, third] = site.start_all([BUGGY; 3]);
     let index = poison(&first);
     drop(third);
-    assert_refused(site.skip(None, index), "remove it first");
-    first.remove("n3").wait(PATIENCE).unwrap();
-    site.skip(None, index).unwrap();
+    assert_refused(site.skip("main", index), "remove it first");
+    first.admin().remove("n3").wait(PATIENCE).unwrap();
+    site.skip("main", index).unwrap();
     assert_eq!([&first, &second].map(|server| numbers(server)), [[1, 2]; 2].map(Vec::from));
 }
 
@@ -124,7 +136,7 @@ fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
     // The other two servers promise, and this one cannot store its promise.
     let file = |server: &str| site.data.path().join(server).join("skips");
     fs::create_dir(file("2")).unwrap();
-    assert_refused(site.skip(None, index), "n3 cannot write to its directory");
+    assert_refused(site.skip("main", index), "n3 cannot write to its directory");
     assert!(file("0").is_file() && file("1").is_file());
     drop(servers);
     fs::remove_dir(file("2")).unwrap();
@@ -133,22 +145,22 @@ fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
 }
 
 #[test]
-fn the_changes_of_status_and_leadership_continue_after_a_skip() {
+fn a_server_keeps_running_and_its_leadership_continues_after_a_skip() {
     let site = Site::new();
     let server = Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE);
-    let (statuses, mut leadership) = (server.status_changes(), server.leadership());
-    let watcher = thread::spawn(move || statuses.last().unwrap());
+    let (clone, mut leadership) = (server.clone(), server.leadership());
+    let watcher = thread::spawn(move || clone.wait());
     let mut next_token = || {
         let started = |change| if let LeadershipChange::Started(guard) = change { Some(guard) } else { None };
         eventually("the server leads", || leadership.try_next().and_then(started)).token()
     };
     let before = next_token();
-    server.skip(poison(&server)).wait(PATIENCE).unwrap();
+    server.admin().group("main").skip(poison(&server)).wait(PATIENCE).unwrap();
     assert!(next_token() > before);
     assert_eq!(server.call(Command::Push(3)), Ok(3));
     assert!(!watcher.is_finished());
     server.stop().unwrap();
-    assert_eq!(watcher.join().unwrap().to_string(), "n1 stopped on request");
+    assert_eq!(watcher.join().unwrap().to_string(), "stopped on request");
 }
 
 #[test]
@@ -160,8 +172,8 @@ fn a_new_server_with_a_corrected_program_does_not_apply_a_skipped_command() {
         group.start(state).unwrap().with_timeout(PATIENCE)
     };
     let groups = servers.each_ref().map(|server| start_group(server, BUGGY));
-    site.skip(None, poison(&servers[0])).unwrap();
-    site.skip(Some("list"), poison(&groups[0])).unwrap();
+    site.skip("main", poison(&servers[0])).unwrap();
+    site.skip("list", poison(&groups[0])).unwrap();
 
     let fourth = site.builder(3).learner().start(FIXED).unwrap().with_timeout(PATIENCE);
     let group = start_group(&fourth, FIXED);

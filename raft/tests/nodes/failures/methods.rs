@@ -1,6 +1,7 @@
 //! Tests failures of timers and migrations, and commands that a program cannot decode.
 
 use super::*;
+use quorate::admin::{FailureCause, Method};
 
 /// A state whose timer and whose migration panic, unless the program is corrected.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -40,7 +41,7 @@ fn start<S: State + Default>(site: &Site) -> Server<S> {
 }
 
 fn has_problem<S: State>(server: &Server<S>, text: &str) -> bool {
-    server.report().conditions.iter().any(|it| it.message.contains(text))
+    server.server_status().conditions.iter().any(|it| it.message.contains(text))
 }
 
 #[test]
@@ -49,9 +50,9 @@ fn a_timer_cannot_be_skipped_and_a_corrected_program_continues() {
     let server = start::<Alarm<1, false>>(&site);
     server.call(true).unwrap();
     let failure = failure_of(&server);
-    assert_eq!((&failure.method[..], &failure.message[..]), ("advance_time", "the alarm is broken"));
+    assert_eq!((failure.method, &failure.message[..]), (Method::AdvanceTime, "the alarm is broken"));
     assert!(!failure.to_string().contains("skip"), "{failure}");
-    assert_refused(server.skip(failure.index).wait(PATIENCE), "correct the program");
+    assert_refused(server.admin().group("main").skip(failure.index).wait(PATIENCE), "correct the program");
     drop(server);
     assert_eq!(start::<Alarm<1, true>>(&site).read(|alarm| alarm.has_rung), Ok(true));
 }
@@ -61,8 +62,8 @@ fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
     let site = Site::new();
     let server = start::<Alarm<2, false>>(&site);
     let failure = failure_of(&server);
-    assert_eq!((&failure.method[..], server.state_version()), ("begin_version", 1));
-    assert_refused(server.skip(failure.index).wait(PATIENCE), "correct the program");
+    assert_eq!((failure.method, server.state_version()), (Method::BeginVersion, 1));
+    assert_refused(server.admin().group("main").skip(failure.index).wait(PATIENCE), "correct the program");
     drop(server);
     let server = start::<Alarm<2, true>>(&site);
     server.call(false).unwrap();
@@ -95,10 +96,10 @@ fn a_program_that_cannot_decode_a_committed_command_says_to_update_it() {
     drop(server);
     let older = Server::open(site.data.path()).start(Older).unwrap();
     let failure = failure_of(&older);
-    assert_eq!(failure.cause, "unknown command");
+    assert_eq!(failure.cause, FailureCause::UnknownCommand);
     assert!(failure.command.unwrap().starts_with("0x") && has_problem(&older, "Update this server"));
     // The command was acknowledged, although no state that is running contains it.
-    assert_refused(older.skip(failure.index).wait(PATIENCE), "before it was restarted");
+    assert_refused(older.admin().group("main").skip(failure.index).wait(PATIENCE), "before it was restarted");
     drop(older);
     assert_eq!(numbers(&Server::open(site.data.path()).start(BUGGY).unwrap().with_timeout(PATIENCE)), [1]);
 }

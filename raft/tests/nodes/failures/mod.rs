@@ -10,7 +10,7 @@ use std::{thread, time::Duration};
 
 use quorate::{
     Consistency, Group, Replicated, Server, ServerBuilder,
-    client::{Admin, AdminError},
+    admin::{Admin, AdminError},
     runtime::{Failure, RefusalReason, UnknownReason},
     typed::{CallError, State},
 };
@@ -92,8 +92,8 @@ impl Site {
         Admin::builder(&self.addresses[..3]).secret(secret()).timeout(PATIENCE).connect()
     }
 
-    fn skip(&self, group: Option<&str>, index: u64) -> Result<(), AdminError> {
-        self.admin().skip(group, index).wait(PATIENCE)
+    fn skip(&self, group: &str, index: u64) -> Result<(), AdminError> {
+        self.admin().group(group).skip(index).wait(PATIENCE)
     }
 }
 

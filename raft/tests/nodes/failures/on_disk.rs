@@ -88,7 +88,7 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
             "it is acknowledged, even in the batch that fails"
         );
         let failure = failure_of(&server);
-        assert_eq!((&failure.method[..], &failure.message[..]), ("apply", *message));
+        assert_eq!((failure.method, &failure.message[..]), (quorate::admin::Method::Apply, *message));
         assert!(!failure.to_string().contains("disk"), "{failure}");
         server.group(format!("created while it is halted {row}")).start(()).unwrap();
         // Neither the stop nor anything before it may commit the half-changed state.
@@ -96,10 +96,13 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         drop((calls, server));
         server = start();
         assert_eq!(failure_of(&server).index, failure.index);
-        assert_refused(server.skip(failure.index - 1).wait(PATIENCE), "has applied index");
-        server.skip(failure.index).wait(PATIENCE).unwrap();
+        assert_refused(
+            server.admin().group("main").skip(failure.index - 1).wait(PATIENCE),
+            "has applied index",
+        );
+        server.admin().group("main").skip(failure.index).wait(PATIENCE).unwrap();
         assert_eq!(read_when_healed(&server, Vec::clone), rows);
-        wait_until("the status shows that too", || server.status().failure.is_none());
+        wait_until("the status shows that too", || server.status().unwrap().failure.is_none());
     }
     drop(server);
     let server = start();
@@ -143,17 +146,21 @@ fn a_group_that_has_failed_without_its_log_keeps_no_other_group_from_a_new_voter
     drop(third);
     let fourth = site.start(3, BUGGY);
     let _waiting = start_group(&fourth);
-    drop(first.remove(&site.addresses[2]));
+    drop(first.admin().remove(&site.addresses[2]));
     wait_until("the main group has its new voter", || {
-        let voters = fourth.status().core.membership.voters;
-        !voters.is_joint() && voters.nodes().count() == 3 && voters.contains(fourth.status().core.id)
+        let voters = fourth.status().unwrap().core.membership.voters;
+        !voters.is_joint() && voters.nodes().count() == 3 && voters.contains(fourth.status().unwrap().core.id)
     });
     wait_until("the status names the group that waits", || {
-        let mut conditions = [&first, &second].into_iter().flat_map(|server| server.report().conditions);
-        conditions.any(|it| it.name == "membership_delayed" && it.message.contains("the group rows"))
+        let mut conditions =
+            [&first, &second].into_iter().flat_map(|server| server.server_status().conditions);
+        conditions.any(|it| {
+            it.kind == quorate::admin::ConditionKind::MembershipDelayed
+                && it.message.contains("the group rows")
+        })
     });
     // The skip waits neither for the lost replica nor for the one that has no state.
-    site.skip(Some("rows"), index).unwrap();
+    site.skip("rows", index).unwrap();
     drop(second);
     assert_eq!(fourth.call(Command::Push(1)), Ok(1));
 }

@@ -224,9 +224,12 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
             && page.value("quorate_tcp_round_trip_seconds", "peer=\"n2\"").is_some()
     });
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
-    let documented = Metric::of_table(&std::fs::read_to_string(path).unwrap());
+    let mut documented = Metric::of_table(&std::fs::read_to_string(path).unwrap());
     let directory = tempfile::tempdir().unwrap();
     let server = Server::open(directory.path()).start(()).unwrap();
+    crate::wait::wait_until("the health is known", || {
+        server.metrics().render().contains("quorate_available")
+    });
     let of_server = Page::parse(&server.metrics().render()).metrics;
     let is_of_server = |metric: &Metric| {
         [
@@ -245,8 +248,12 @@ fn the_documentation_tells_of_each_metric_what_the_page_does() {
         .iter()
         .any(|name| metric.to_string().contains(name))
     };
-    let rendered: Vec<_> =
+    let mut rendered: Vec<_> =
         rendered.metrics.into_iter().chain(of_server.into_iter().filter(is_of_server)).collect();
+    // This has labels only after an event, which a busy machine may cause.
+    for metrics in [&mut documented, &mut rendered] {
+        assert_eq!(metrics.extract_if(.., |metric| metric.to_string().contains("quorate_events")).count(), 1);
+    }
     let rows: Vec<_> = rendered.iter().map(Metric::to_string).collect();
     assert_eq!(documented, rendered, "let the tables be:\n{}", rows.join("\n"));
 }

@@ -91,8 +91,8 @@ fn a_report_shows_the_version_that_each_server_knows() {
     let [first, second, _third] = start_all::<version_1::Points>(data.path(), &addresses, &log);
     first.stop().unwrap();
     let first = start::<version_3::Points>(data.path(), &addresses, 0, &log);
-    let versions =
-        [first.report(), second.report()].map(|report| (report.state_version, report.known_state_version));
+    let versions = [first.server_status(), second.server_status()]
+        .map(|report| (report.main.state_version, report.main.known_state_version));
     assert_eq!(versions, [(1, 3), (1, 1)]);
 }
 
@@ -124,10 +124,10 @@ fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
     let server = builder.start(version_2::Points::default()).unwrap().with_timeout(PATIENCE);
     wait_until("version 2 has begun", || server.state_version() == 2);
     // The next snapshot may have begun before the switch.
-    let enough = server.status().counters.snapshots_made + 2;
+    let enough = server.status().unwrap().counters.snapshots_made + 2;
     wait_until("a snapshot has version 2", || {
         server.call(version_2::Command::Buy { cents: 150 }).unwrap();
-        server.status().counters.snapshots_made >= enough
+        server.status().unwrap().counters.snapshots_made >= enough
     });
     drop(server);
 

@@ -220,12 +220,19 @@ fn a_group_gets_no_replica_where_the_program_is_too_old_for_its_state() {
     wait_until("version 2 has begun", || groups.iter().all(|group| group.state_version() == 2));
     assert_eq!(groups[0].call(version_2::Command::Buy { cents: 150 }).unwrap(), 2);
 
-    let error = groups[0].move_replica(&addresses[2], &addresses[3]).wait(PATIENCE).unwrap_err().to_string();
+    let error = servers[0]
+        .admin()
+        .group("points")
+        .replica(&addresses[2])
+        .move_to(&addresses[3])
+        .wait(PATIENCE)
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("the program on n4 supports it only up to version 1"), "{error}");
     assert!(outdated.status().is_none());
 
     // When a server leaves, the catalogue chooses another one for its replica, and does not know the programs.
-    let mut removal = servers[0].remove(&addresses[2]);
+    let mut removal = servers[0].admin().remove(&addresses[2]);
     wait_until("the log says why the group keeps its members", || log.count("supports it only up to") > 0);
     assert_eq!(groups[0].call(version_2::Command::Buy { cents: 150 }).unwrap(), 4);
     drop(outdated);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate::{
     LogIndex,
-    client::{Admin, AdminError},
+    admin::{Admin, AdminError},
     internals::sessions::{SessionCommand, SessionId},
     typed::CallError,
 };
@@ -23,31 +23,40 @@ const REQUESTS: Variants = &[
     // With zeros, this and `forwarded` contain a proposal that is not a command.
     ("group", NOBODY),
     ("find group", CLIENT),
-    ("find server", ADMIN),
-    ("report", ADMIN),
-    ("list groups", ADMIN),
-    ("led groups", ADMIN),
     ("admin", ADMIN),
+    ("peer", SERVER),
+];
+
+const ADMIN_REQUESTS: Variants = &[
+    ("server status", ADMIN),
+    ("replica status", ADMIN),
+    ("groups", ADMIN),
+    ("find server", ADMIN),
+    ("digest", ADMIN),
     ("backup", ADMIN),
+    ("execute", ADMIN),
+];
+
+const PEER_REQUESTS: Variants = &[
     ("bootstrap", SERVER),
     ("join", SERVER),
+    ("locate", SERVER),
     ("versions", SERVER),
-    ("promise skip", SERVER),
     ("forwarded", NOBODY),
+    ("transfer leader", SERVER),
+    ("promise skip", SERVER),
     ("can export", SERVER),
     ("pause", SERVER),
     ("export", SERVER),
-    ("digest", ADMIN),
-    ("locate", SERVER),
-    ("repair", SERVER),
+    ("summaries", SERVER),
+    ("entries", SERVER),
+    ("state", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
     ("propose", NOBODY),
     ("read, with an empty batch", NOBODY),
     ("routing", CLIENT),
-    ("transfer leader", SERVER),
-    ("report", ADMIN),
     ("await leader", CLIENT),
 ];
 
@@ -66,9 +75,6 @@ const OPERATIONS: Variants = &[
     ("demote", ADMIN),
 ];
 
-const DIGEST_STEPS: Variants =
-    &[("expect", ADMIN), ("propose", ADMIN), ("compute now", ADMIN), ("fetch", ADMIN), ("record", ADMIN)];
-
 const SESSION_COMMANDS: Variants = &[
     ("plain", CLIENT),
     ("open", CLIENT),
@@ -81,13 +87,13 @@ const SESSION_COMMANDS: Variants = &[
 const SYSTEM_COMMANDS: Variants =
     &[("begin epoch", ADMIN), ("begin version", NOBODY), ("digest", NOBODY), ("skipped", NOBODY)];
 
-/// The numbers of the two requests that contain a request to a group.
-const GROUP: u8 = 0;
-const FORWARDED: u8 = 12;
+/// The first bytes of the two requests that contain a request to a group.
+const GROUP: &[u8] = &[1, 0];
+const FORWARDED: &[u8] = &[1, 3, 4];
 
 /// Returns a request that proposes `command` to the main group.
-fn propose(request: u8, command: &[u8]) -> Vec<u8> {
-    [&[1, request, 1, 0, 1, command.len().try_into().unwrap()], command].concat()
+fn propose(request: &[u8], command: &[u8]) -> Vec<u8> {
+    [request, &[1, 0, 1, command.len().try_into().unwrap()], command].concat()
 }
 
 /// Returns the commands of sessions that can carry `command`.
@@ -132,11 +138,12 @@ impl Caller {
 
     fn try_every_request(&mut self) {
         self.try_all(REQUESTS, Role::Client, |request| [&[1], request].concat());
-        self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 6, 0], operation].concat());
-        self.try_all(DIGEST_STEPS, Role::Client, |step| [&[1, 16, 1, 0, 0], step].concat());
+        self.try_all(OPERATIONS, Role::Client, |operation| [&[1, 2, 6, 0], operation].concat());
+        self.try_all(ADMIN_REQUESTS, Role::Client, |request| [&[1, 2], request].concat());
+        self.try_all(PEER_REQUESTS, Role::Client, |request| [&[1, 3], request].concat());
         for (outer, at_least) in [(GROUP, Role::Client), (FORWARDED, Role::Server)] {
-            self.try_all(GROUP_REQUESTS, at_least, |request| [&[1, outer, 1], request].concat());
-            self.try_all(READS, at_least, |read| [&[1, outer, 1, 1, 1], read].concat());
+            self.try_all(GROUP_REQUESTS, at_least, |request| [outer, &[1], request].concat());
+            self.try_all(READS, at_least, |read| [outer, &[1, 1, 1], read].concat());
             self.try_all(SESSION_COMMANDS, at_least, |command| {
                 propose(outer, &[&[0x30 + command[0]][..], &[0; 16], &command[1..]].concat())
             });
@@ -206,13 +213,23 @@ fn forbidden_requests_are_all_counted_and_rarely_logged() {
     let server = start(server(data.path(), &address, derived(&secret(), Role::Server)).logger(log.logger()));
     let mut connection = connect(&address, derived(&secret(), Role::Client)).unwrap();
     // This asks for a report.
-    (0..100).for_each(|id| connection.send(id, &[1, 3]).unwrap());
+    (0..100).for_each(|id| connection.send(id, &[1, 2, 0]).unwrap());
     (0..100).for_each(|_| assert_eq!(connection.receive().unwrap().1, Verdict::Forbidden(Role::Admin)));
     assert!((1..5).contains(&log.count("has the role `client` and needs `admin`")), "{:?}", log.lines());
     assert!(log.count("refused a request of 127.") > 0, "{:?}", log.lines());
     let metrics = server.metrics().render();
     let counter = metrics.lines().find(|line| line.starts_with("quorate_client_requests_forbidden_total"));
     assert!(counter.unwrap().ends_with(" 100"), "{counter:?}");
+    assert!(metrics.contains("event=\"request_forbidden\"} 100"), "{metrics}");
+
+    // Events are only in the list of events.
+    let status =
+        server.admin().with_timeout(PATIENCE).wait_until(|status| status.health.problems.is_empty()).unwrap();
+    let own = status.servers.values().next().unwrap();
+    assert!(
+        own.conditions.is_empty() && own.events.iter().any(|event| event.text.contains("needs `admin`")),
+        "{own:?}"
+    );
 }
 
 /// Without a timeout, a caller that tried again would never return.
@@ -234,18 +251,18 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
 
         let admin = with(Admin::builder([&address]), credential(Role::Client)).connect();
         let errors = [
-            admin.reports().err(),
+            admin.status().err(),
             admin.groups().err(),
             admin.verify().err(),
             admin.remove("n1").wait(PATIENCE).err(),
             admin.balance_leaders().wait(PATIENCE).err(),
-            admin.backup(data.path().join("backup"), |_| ()).wait(PATIENCE).err(),
-            client.transfer("n1").wait(PATIENCE).err(),
+            admin.backup(data.path().join("backup")).wait(PATIENCE).err(),
+            client.admin().group("main").transfer("n1").wait(PATIENCE).err(),
         ];
         assert_eq!(errors[..], vec![Some(AdminError::Refused(forbidden.to_string())); 7]);
 
         let admin = with(Admin::builder([&address]), credential(Role::Admin)).connect();
-        assert!(admin.reports().unwrap()[0].report.is_ok() && !admin.verify().unwrap()[0].differs());
-        admin.backup(data.path().join("backup"), |_| ()).wait(PATIENCE).unwrap();
+        assert!(admin.status().unwrap().servers.len() == 1 && !admin.verify().unwrap()[0].differs());
+        admin.backup(data.path().join("backup")).wait(PATIENCE).unwrap();
     });
 }

@@ -31,6 +31,7 @@ fn k3_the_secret_of_a_running_cluster_is_changed() {
     let builder = |address: &String| {
         server(&data.path().join(address), address, TcpOptions::default())
             .secret_file(&file)
+            .unwrap()
             .cluster(&addresses)
     };
     let servers = crate::server::start(addresses.each_ref().map(builder)).map(Result::unwrap);

@@ -1,6 +1,10 @@
 //! A cluster that is looked after from outside.
 
-use quorate::client::{Admin, AdminError};
+use quorate::{
+    NodeId,
+    admin::{Admin, AdminError, ClusterStatus, ReplicaRole},
+};
+use std::time::Duration;
 
 use super::*;
 
@@ -8,13 +12,12 @@ fn admin(addresses: &[String]) -> Admin {
     Admin::builder(addresses.iter().cloned()).secret(secret()).connect()
 }
 
-/// The node that leads, and the voters, as the servers that answer see it.
+/// The server that leads, and the voters, as the servers that answer see it.
 fn seen(admin: &Admin) -> Option<(u64, Vec<u64>)> {
-    let reports = admin.reports().ok()?;
-    let leader =
-        reports.into_iter().filter_map(|server| server.report.ok()).find(|it| it.role == "leader")?;
-    let voters = leader.members.iter().filter(|member| member.role != "learner").map(|member| member.node);
-    Some((leader.node, voters.collect()))
+    let status = admin.status().ok()?;
+    let leader = &status.servers[&status.leader?];
+    let voters = leader.main.members.iter().filter(|member| member.role != ReplicaRole::Learner);
+    Some((leader.id.0, voters.map(|member| member.id.0).collect()))
 }
 
 #[test]
@@ -23,34 +26,27 @@ fn admin_tells_of_all_servers_though_it_was_given_one_and_one_is_down() {
     let [first, second, third] = cluster(data.path(), &addresses);
     first.call(add("a")).unwrap();
     let admin = admin(&addresses[1..2]);
-    wait_until("all servers know a leader", || {
-        let reports = admin.reports().unwrap();
-        reports.iter().all(|server| server.report.as_ref().is_ok_and(|report| report.leader.is_some()))
-    });
-    let reports = admin.reports().unwrap();
-    assert_eq!(reports.iter().map(|server| server.node).collect::<Vec<_>>(), [Some(1), Some(2), Some(3)]);
-    assert_eq!(reports.iter().map(|server| server.address.clone()).collect::<Vec<_>>(), addresses);
-    let report = reports[0].report.as_ref().unwrap();
-    assert_eq!(report.address, addresses[0]);
+    let patient = admin.with_timeout(PATIENCE);
+    let status = patient.wait_until(|status| status.health.problems.is_empty()).unwrap();
+    assert!(status.servers.values().map(|server| (server.id.0, &server.address)).eq((1..).zip(&addresses)));
+    let own = &status.servers[&NodeId(1)];
     // The servers have commands of their own.
-    assert!(report.totals.commands >= 1 && report.totals.command_times.count() >= 1);
-    // The applier answers a call first, and tells the main loop afterwards.
-    wait_until("the report counts the applied entries", || {
-        let report = admin.reports().unwrap().remove(0).report.unwrap();
-        report.applied > 0
-    });
-    wait_until("the size of the log is known", || first.report().disk.allocated_bytes >= 1 << 20);
+    assert!(own.totals.commands >= 1 && own.totals.command_times.count() >= 1 && own.main.applied > 0);
+    wait_until("the size of the log is known", || first.server_status().allocated_bytes >= 1 << 20);
 
     third.stop().unwrap();
-    wait_until("the others say that it is silent", || {
-        let reports = admin.reports().unwrap();
-        reports[2].node == Some(3)
-            && reports[2].report.as_ref().is_err_and(|trouble| trouble.contains("nobody answers"))
-            && reports
-                .iter()
-                .flat_map(|server| &server.report)
-                .any(|report| report.conditions.iter().any(|it| it.message.starts_with("n3 does not answer")))
-    });
+    // A server, a client and an admin of its own all tell the same.
+    for admin in [patient, first.admin(), client(addresses).admin()] {
+        let is_missed = |status: &ClusterStatus| {
+            status.health.problems.iter().any(|it| it.contains("says: n3 does not answer"))
+        };
+        let status =
+            admin.wait_until(|status| is_missed(status) && status.health.fault_tolerance == Some(0)).unwrap();
+        assert!(status.unreachable[&NodeId(3)].contains("nobody answers"), "{status:?}");
+    }
+    let never =
+        admin.with_timeout(Duration::from_secs(1)).wait_until(|status| status.health.problems.is_empty());
+    assert!(matches!(&never, Err(AdminError::TimedOut(problems)) if problems[0].contains("n3")), "{never:?}");
     drop((first, second));
 }
 
@@ -87,20 +83,24 @@ fn admin_moves_leaders_and_replicas() {
     groups[0].call(add("a")).unwrap();
     let admin = admin(&addresses[..1]);
     for (node, address) in [(2, &addresses[1]), (3, &addresses[2]), (2, &addresses[1])] {
-        admin.transfer(format!("n{node}")).wait(PATIENCE).unwrap();
+        admin.group("main").transfer(format!("n{node}")).wait(PATIENCE).unwrap();
         wait_until("it leads", || seen(&admin).is_some_and(|(leader, _)| leader == node));
-        admin.transfer_group("orders", address).wait(PATIENCE).unwrap();
-        wait_until("it leads the group", || admin.group("orders").unwrap().server == node);
+        admin.group("orders").transfer(address).wait(PATIENCE).unwrap();
+        wait_until("it leads the group", || admin.group("orders").status().unwrap().server.0 == node);
     }
-    admin.move_replica("orders", "n1", &addresses[3]).wait(PATIENCE).unwrap();
-    let members = || admin.group("orders").unwrap().members.iter().map(|it| it.node).collect::<Vec<_>>();
+    admin.group("orders").replica(NodeId(1)).move_to(&addresses[3]).wait(PATIENCE).unwrap();
+    let members =
+        || admin.group("orders").status().unwrap().members.iter().map(|it| it.id.0).collect::<Vec<_>>();
     wait_until("the replica has moved", || members() == [2, 3, 4]);
     let overview = admin.groups().unwrap();
     assert_eq!((overview.len(), overview[0].name.as_str()), (1, "orders"));
-    assert_eq!((&overview[0].servers[..], overview[0].is_moving), (&addresses[1..], false));
-    assert_eq!(overview[0].leader.as_ref(), Some(&addresses[1]));
+    assert_eq!((&overview[0].servers[..], overview[0].is_moving), (&[2, 3, 4].map(NodeId)[..], false));
+    assert_eq!(overview[0].leader, Some(NodeId(2)));
     assert!(overview[0].applied > Some(0));
-    assert!(admin.group("payments").unwrap_err().to_string().contains("no group payments"));
+    assert!(admin.group("payments").status().unwrap_err().to_string().contains("no group payments"));
+    assert!(
+        admin.group("main").remove().wait(PATIENCE).unwrap_err().to_string().contains("cannot be removed")
+    );
 }
 
 #[test]
@@ -108,19 +108,22 @@ fn admin_says_at_once_why_no_server_can_help() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let lonely = server(data.path(), &addresses[0]).start(Words::default()).unwrap();
     let trouble = |admin: Admin| {
-        let (reports, operation) = (admin.reports(), admin.transfer("n1").wait(PATIENCE));
-        let (Err(AdminError::Unreachable(reports)), Err(AdminError::Unreachable(operation))) =
-            (reports, operation)
-        else {
-            panic!("a server has helped");
-        };
-        assert_eq!(reports, operation);
-        reports
+        let error = admin.status().unwrap_err();
+        assert_eq!(admin.group("main").transfer("n1").wait(PATIENCE).as_ref(), Err(&error));
+        error
     };
     let wrong = Secret::from_bytes("another secret, as long").unwrap();
-    let refused = trouble(Admin::builder([&addresses[0]]).secret(wrong).connect());
-    assert!(refused.contains("secret"), "{refused}");
-    let alone = trouble(admin(&addresses[1..]));
+    for builder in [Admin::builder([&addresses[0]]).secret(wrong), Admin::builder([&addresses[0]])] {
+        let refused = trouble(builder.connect());
+        assert!(
+            matches!(refused, AdminError::Unauthenticated(_))
+                && refused.to_string().contains("`secret_file`"),
+            "{refused}"
+        );
+    }
+    let AdminError::Unreachable(alone) = trouble(admin(&addresses[1..])) else {
+        panic!("a server has helped")
+    };
     assert!(alone.matches("nobody answers there").count() == 2, "{alone}");
     assert!(matches!(admin(&addresses).remove("n1").wait(PATIENCE), Err(AdminError::Refused(_))));
     drop(lonely);

@@ -1,10 +1,8 @@
 //! Backups of whole clusters, and new clusters that begin with them.
 
-use std::sync::{Arc, Mutex, atomic::AtomicU64};
-
 use quorate::{
     Group,
-    client::Admin,
+    admin::Admin,
     recovery::{Backup, Manifest},
 };
 
@@ -39,7 +37,7 @@ fn a_new_cluster_goes_on_with_a_backup() {
     let payment = Repeated::send(old, Some(secret()), payments[1].id().unwrap(), &add("payment"));
 
     let path = data.path().join("cluster.backup");
-    servers[0].backup(&path).wait(PATIENCE).unwrap();
+    servers[0].admin().backup(&path).wait(PATIENCE).unwrap();
     servers[1].call(add("too late")).unwrap();
     let open = || Backup::open(&path).unwrap();
     let backup = open().verify().unwrap();
@@ -90,20 +88,17 @@ fn a_program_without_a_server_takes_a_backup_and_goes_on_if_a_server_fails() {
     let path = data.path().join("cluster.backup");
     // The first follower is asked first, and fails when a piece has come.
     let follower = servers.remove(usize::from(leads == 0));
-    let (failing, taken) = (Arc::new(Mutex::new(Some(follower))), Arc::new(AtomicU64::new(0)));
-    let (fails, count) = (Arc::clone(&failing), Arc::clone(&taken));
-    let mut operation = admin.backup(&path, move |at| {
-        count.store(at.bytes, Ordering::Relaxed);
-        if at.bytes > 0 {
-            drop(fails.lock().unwrap().take());
-        }
+    let mut operation = admin.backup(&path);
+    let unfinished = path.with_extension("backup.unfinished");
+    wait_until("a piece has come", || {
+        path.exists() || unfinished.metadata().is_ok_and(|file| file.len() > 0)
     });
+    drop(follower);
     operation.wait(PATIENCE).unwrap();
-    assert!(failing.lock().unwrap().is_none());
     let backup = Backup::open(&path).unwrap().verify().unwrap();
     assert_eq!(names(&backup), ["(metadata)", "main", "orders"]);
     let bytes: u64 = backup.groups.iter().map(|group| group.bytes).sum();
-    assert!(bytes > 3 << 20 && bytes == taken.load(Ordering::Relaxed), "{bytes}");
+    assert!(bytes > 3 << 20, "{bytes}");
 }
 
 #[test]
@@ -117,10 +112,10 @@ fn a_group_that_is_removed_meanwhile_is_left_out() {
     // The only replica of a group is gone, so there is no current copy of it.
     servers[2].stop().unwrap();
     let path = data.path().join("cluster.backup");
-    let mut operation = servers[0].backup(&path);
+    let mut operation = servers[0].admin().backup(&path);
     assert!(operation.wait(Duration::from_millis(500)).is_err());
     assert!(!path.exists());
-    servers[1].remove_group("lost").wait(PATIENCE).unwrap();
+    servers[1].admin().group("lost").remove().wait(PATIENCE).unwrap();
     operation.wait(PATIENCE).unwrap();
     assert_eq!(names(&Backup::open(&path).unwrap().verify().unwrap()), ["(metadata)", "main", "orders"]);
 }

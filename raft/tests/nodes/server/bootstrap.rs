@@ -100,10 +100,10 @@ fn an_initial_member_whose_directory_was_emptied_creates_no_second_cluster() {
     assert!(error.contains("`take_over`"), "{error}");
 
     let replaced = again().take_over().start(Words::default()).unwrap().with_timeout(PATIENCE);
-    assert_eq!(replaced.status().core.id.0, 4, "a new id");
+    assert_eq!(replaced.status().unwrap().core.id.0, 4, "a new id");
     assert_eq!(replaced.call(add("a")).unwrap(), 2);
     wait_until("it has taken the place of the old one", || {
-        let members = one.status().core.membership;
+        let members = one.status().unwrap().core.membership;
         members.contains(quorate::NodeId(4)) && !members.contains(quorate::NodeId(3))
     });
 }

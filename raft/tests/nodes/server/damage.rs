@@ -103,7 +103,7 @@ fn a_running_replica_gets_past_a_damaged_entry_that_the_others_have_compacted() 
         });
         builder.start(state).unwrap().with_timeout(PATIENCE)
     };
-    let voters = |server: &Server<Gated>| server.status().core.membership.voters.nodes().count();
+    let voters = |server: &Server<Gated>| server.status().unwrap().core.membership.voters.nodes().count();
     let [one, two, _three] = [0, 1, 2].map(|at| start(at, Gated::default()));
     wait_until("all servers vote", || voters(&one) == 3);
     for number in 0..20 {
@@ -122,7 +122,7 @@ fn a_running_replica_gets_past_a_damaged_entry_that_the_others_have_compacted() 
     drop(closed);
     wait_until("the replica has the state of another one", || {
         assert!(two.stop_reason().is_none(), "{:?}", two.stop_reason());
-        two.report().conditions.iter().any(|it| it.name == "data_repaired")
+        two.metrics().render().contains("event=\"data_repaired\"")
     });
     assert_eq!(two.call(long(20)).unwrap(), 21);
     // Until its replica runs again, the server passes commands to the others.
@@ -161,7 +161,7 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
     let (one, admin) = (again(0), admin(&addresses));
     let await_problems = || {
         eventually("both sides report it", || {
-            let problems = admin.health().ok()?.problems.join("\n");
+            let problems = admin.status().map(|status| status.health).ok()?.problems.join("\n");
             let is_told =
                 |who| problems.contains(&format!("{who} has committed entries which the leader lacks"));
             (is_told("n1 says: cannot follow the leader: this node") && is_told("refuses the log: n1"))
@@ -226,9 +226,12 @@ fn write_beside_documents(server: &Server<Words>, directory: &Path, address: &st
         (admin(&[address.to_owned()]), |text: &String| text.contains(problem) && text.contains("documents"));
     // A server that has just started counts as catching up until it has reported its last entry as applied.
     wait_until("only that group has a problem", || {
-        admin.health().is_ok_and(|health| !health.problems.is_empty() && health.problems.iter().all(is_named))
+        admin
+            .status()
+            .map(|status| status.health)
+            .is_ok_and(|health| !health.problems.is_empty() && health.problems.iter().all(is_named))
     });
-    assert_eq!(server.report().readiness_failures().count(), 0);
+    assert_eq!(server.server_status().readiness_failures().count(), 0);
     let segments = log_files(directory, "segment-").len();
     assert!(segments <= 12, "the log has {segments} segments of 1 MiB");
 }

@@ -97,7 +97,7 @@ fn whatever_byte_of_both_copies_of_its_identity_is_damaged_a_server_says_so_and_
     assert_eq!(servers.each_ref().map(|server| server.call(add("a")).unwrap()), [1, 2]);
     servers.into_iter().for_each(|server| server.stop().unwrap());
     let start = || server(data.path(), &addresses[0]).start(Words::default());
-    let own = |server: Server<Words>| (server.status().core.id, server.addresses());
+    let own = |server: Server<Words>| (server.status().unwrap().core.id, server.addresses());
     let before = own(start().unwrap());
     let check = |path: &Path| match start() {
         Ok(server) if path.ends_with("incarnations") => assert_eq!(own(server), before),
@@ -176,7 +176,7 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     servers[0].call(add("a")).unwrap();
     // An earlier attempt has left this behind.
     fs::write(file.with_extension("unfinished"), "").unwrap();
-    servers[0].backup(&file).wait(PATIENCE).unwrap();
+    servers[0].admin().backup(&file).wait(PATIENCE).unwrap();
     drop(servers);
     Backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
     RecoveryPlan::of([&first]).unwrap().execute(&recovered, |_, _| ()).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate::{
-    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, client::AdminError,
+    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, admin::AdminError,
     typed::CallError,
 };
 use slog::{Discard, Logger, o};
@@ -61,7 +61,7 @@ fn each_group_has_a_state_and_a_leader_of_its_own_and_survives_restarts() {
     }
     let groups = start_group(&servers, "orders");
     let mut changes = groups[1].leadership();
-    groups[0].transfer(&addresses[1]).wait(PATIENCE).unwrap();
+    servers[0].admin().group("orders").transfer(&addresses[1]).wait(PATIENCE).unwrap();
     assert!(matches!(changes.next(), Some(LeadershipChange::Started(guard)) if guard.is_held()));
 
     // Restart all servers.
@@ -96,7 +96,7 @@ fn a_group_can_be_used_where_it_has_no_replica_and_from_other_processes() {
     assert_eq!(orders.call(add("a")).unwrap(), 3);
     assert_eq!(orders.query(Command::Count("a".into())).unwrap(), 3);
     assert_eq!(orders.read(|words| words.0["a"]).unwrap(), 3);
-    elsewhere.transfer(&addresses[2]).wait(PATIENCE).unwrap();
+    main.admin().group("orders").transfer(&addresses[2]).wait(PATIENCE).unwrap();
     assert_eq!((orders.call(add("a")).unwrap(), elsewhere.call(add("a")).unwrap()), (4, 5));
     let same = main.group::<Words>("orders");
     assert_eq!(same.query(Command::Count("a".into())).unwrap(), 5);
@@ -110,7 +110,7 @@ fn a_group_can_be_used_where_it_has_no_replica_and_from_other_processes() {
         "the client says that there is no such group",
         || matches!(nothing.call(add("a")), Err(CallError::NoGroup(name)) if &*name == "nothing"),
     );
-    servers[0].remove_group("orders").wait(PATIENCE).unwrap();
+    servers[0].admin().group("orders").remove().wait(PATIENCE).unwrap();
     wait_until("the client knows that the group was removed", || is_removed(&orders.call(add("a"))));
 }
 
@@ -124,10 +124,10 @@ fn a_group_that_was_removed_and_created_anew_has_nothing_of_the_old_one() {
     }
     // One server is down while the group is removed and created again.
     servers.pop().unwrap().stop().unwrap();
-    servers[0].remove_group("orders").wait(PATIENCE).unwrap();
+    servers[0].admin().group("orders").remove().wait(PATIENCE).unwrap();
     wait_until("the other server knows that the group was removed", || is_removed(&old[1].call(add("a"))));
     assert!(is_removed(&old[0].call(add("a"))));
-    let error = servers[0].remove_group("orders").wait(PATIENCE);
+    let error = servers[0].admin().group("orders").remove().wait(PATIENCE);
     assert_eq!(error, Err(AdminError::Refused("there is no group orders".to_owned())));
     let new = start_group(&servers, "orders");
     assert_ne!(new[0].id(), old[0].id());
@@ -157,7 +157,8 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
     let moving = (free + 1) % 4;
     let mut calls = 0;
     for (old, new) in [(moving, free), (free, moving)] {
-        let mut operation = groups[0].move_replica(&addresses[old], &addresses[new]);
+        let mut operation =
+            servers[0].admin().group("orders").replica(&addresses[old]).move_to(&addresses[new]);
         // Use the group on all servers, including those whose replicas are being created or removed.
         while let Err(AdminError::InProgress(_)) = operation.wait(Duration::from_millis(20)) {
             for group in &groups {
@@ -169,10 +170,20 @@ fn a_replica_moves_to_another_server_and_back_while_the_group_is_used() {
         operation.wait(PATIENCE).unwrap();
         wait_until("the old replica has gone", || !here(old) && here(new));
     }
-    let error = groups[0].move_replica(&addresses[free], &addresses[moving]).wait(PATIENCE);
+    let error = servers[0]
+        .admin()
+        .group("orders")
+        .replica(&addresses[free])
+        .move_to(&addresses[moving])
+        .wait(PATIENCE);
     assert_eq!(error, Ok(()), "it was done before");
-    let error =
-        groups[0].move_replica(&addresses[moving], &addresses[(free + 2) % 4]).wait(PATIENCE).unwrap_err();
+    let error = servers[0]
+        .admin()
+        .group("orders")
+        .replica(&addresses[moving])
+        .move_to(&addresses[(free + 2) % 4])
+        .wait(PATIENCE)
+        .unwrap_err();
     assert!(error.to_string().contains("has a replica on"), "{error}");
 }
 
@@ -186,7 +197,9 @@ fn replicas_leave_a_server_before_it_is_removed_and_a_new_one_gets_its_share() {
     let new = server(data.path(), &addresses[3]).join(&addresses[0]).start(Words::default()).unwrap();
     let on_new = start_on(&new, "orders");
     assert_eq!(on_new.call(add("a")).unwrap(), 2);
-    wait_until("the new server is a member", || servers[0].remove(&addresses[1]).wait(PATIENCE).is_ok());
+    wait_until("the new server is a member", || {
+        servers[0].admin().remove(&addresses[1]).wait(PATIENCE).is_ok()
+    });
     assert!(on_new.status().is_some(), "the replica of the server that has left is here");
     // The remaining servers have a majority of the replicas without the removed server.
     wait_until("the server knows that it was removed", || servers[1].stop_reason().is_some());
@@ -260,19 +273,18 @@ fn a_program_sees_where_groups_are_and_can_spread_their_leaders() {
     for name in names {
         let groups = start_group(&servers, name);
         wait_until("it has caught up", || servers[0].groups().iter().all(|group| group.applied > Some(0)));
-        groups[0].transfer(&addresses[0]).wait(PATIENCE).unwrap();
+        servers[0].admin().group(name).transfer(&addresses[0]).wait(PATIENCE).unwrap();
         groups[0].call(add("a")).unwrap();
     }
     let overview = servers[0].groups();
     assert!(overview.iter().map(|group| &group.name[..]).eq(names));
-    assert!(overview.iter().all(|group| group.servers == addresses && !group.is_moving));
+    assert!(overview.iter().all(|group| group.servers == [1, 2, 3].map(NodeId) && !group.is_moving));
     let leads = |server: &Server<Words>| {
-        let loads = server.loads();
-        assert!(loads.iter().all(|load| load.replicas == names.len()));
-        loads.into_iter().map(|load| load.leads.unwrap().len()).collect::<Vec<_>>()
+        let groups = server.admin().groups().unwrap();
+        [1, 2, 3].map(|id| groups.iter().filter(|group| group.leader == Some(NodeId(id))).count())
     };
     wait_until("the first server leads all groups", || leads(&servers[1]) == [6, 0, 0]);
-    servers[1].balance_leaders().wait(PATIENCE).unwrap();
+    servers[1].admin().balance_leaders().wait(PATIENCE).unwrap();
     wait_until("each server leads two groups", || leads(&servers[2]) == [2, 2, 2]);
 }
 
@@ -309,9 +321,9 @@ fn a_server_that_was_away_begins_again_with_another_replica() {
     let groups: Vec<_> = servers.iter().map(place).collect();
     assert_eq!(groups[0].call(add("a")).unwrap(), 1);
     servers.pop().unwrap().stop().unwrap();
-    groups[1].move_replica(&addresses[3], &addresses[0]).wait(PATIENCE).unwrap();
+    servers[1].admin().group("orders").replica(&addresses[3]).move_to(&addresses[0]).wait(PATIENCE).unwrap();
     assert_eq!(groups[1].call(add("a")).unwrap(), 2);
-    let mut back = groups[0].move_replica(&addresses[0], &addresses[3]);
+    let mut back = servers[0].admin().group("orders").replica(&addresses[0]).move_to(&addresses[3]);
     thread::sleep(Duration::from_millis(300));
     assert!(matches!(back.wait(Duration::ZERO), Err(AdminError::InProgress(_))));
 
@@ -352,5 +364,5 @@ fn a_group_that_nobody_uses_sleeps_until_it_is_called() {
         wait_until("all sleep", || groups.iter().all(is_quiesced));
         assert_eq!(groups[0].call(add("a")).unwrap(), round);
     }
-    assert!(servers.iter().all(|server| !server.status().is_quiesced), "the main group stays awake");
+    assert!(servers.iter().all(|server| !server.status().unwrap().is_quiesced), "the main group stays awake");
 }

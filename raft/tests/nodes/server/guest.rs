@@ -70,7 +70,7 @@ fn a_server_waits_while_another_thread_takes_all_descriptors() {
             Err(CallError::NotAccepted(refusal)) => refusal.reason == RefusalReason::StorageFull,
             Err(_) => false,
         });
-        let conditions = format!("{:?}", server.status().conditions());
+        let conditions = format!("{:?}", server.server_status().conditions);
         assert!(
             conditions.contains("no free file descriptor") && !conditions.contains("disk is"),
             "{conditions}"
@@ -89,7 +89,7 @@ fn a_change_of_the_working_directory_changes_nothing() {
         env::set_current_dir(&home).unwrap();
         fs::write("secret", "0123456789abcdef").unwrap();
         let [address] = free_addresses();
-        let builder = server_in("data".as_ref(), &address).secret_file("secret");
+        let builder = server_in("data".as_ref(), &address).secret_file("secret").unwrap();
         env::set_current_dir(&elsewhere).unwrap();
         let server: Server<Words> = builder.start(Words::default()).unwrap();
 
@@ -99,7 +99,7 @@ fn a_change_of_the_working_directory_changes_nothing() {
         (1..=50).for_each(|count| assert_eq!(server.call(large()), Ok(count)));
         server.group("other").start(Words::default()).unwrap().call(add("word")).unwrap();
         env::set_current_dir(&home).unwrap();
-        let mut backup = server.backup("backup");
+        let mut backup = server.admin().backup("backup");
         env::set_current_dir(&elsewhere).unwrap();
         backup.wait(PATIENCE).unwrap();
         assert!(home.path().join("backup").exists() && home.path().join("data/log").exists());
@@ -144,7 +144,7 @@ fn a_closure_does_not_wait_for_the_whole_server() {
         let waited = panic::catch_unwind(AssertUnwindSafe(|| inner.wait()));
         (
             inner.group("new").start(Words::default()).err(),
-            inner.backup(path).wait(Duration::MAX),
+            inner.admin().backup(path).wait(Duration::MAX),
             waited.is_err(),
         )
     });
@@ -208,7 +208,7 @@ fn no_thread_and_no_descriptor_stays_when_everything_is_dropped() {
         );
         client.with_background_reads().query(Command::Count("word".to_owned())).unwrap();
         client.call(add("word")).unwrap();
-        servers[0].backup(data.path().join("backup")).wait(PATIENCE).unwrap();
+        servers[0].admin().backup(data.path().join("backup")).wait(PATIENCE).unwrap();
 
         drop((waiting, client, groups, servers));
         for _ in 0..300 {

@@ -20,7 +20,7 @@ fn started(readers: &mut [GroupLeadership]) -> (usize, LeadershipGuard) {
 }
 
 fn readers(servers: &[Server<Words>]) -> Vec<GroupLeadership> {
-    servers.iter().map(Server::leadership).collect()
+    servers.iter().map(|server| server.leadership()).collect()
 }
 
 #[test]
@@ -54,16 +54,13 @@ fn tokens_grow_with_each_leader_each_epoch_and_each_restart() {
 }
 
 #[test]
-fn the_status_tells_where_members_are_and_its_watcher_hears_of_the_end() {
+fn a_server_stops_with_its_last_clone_and_keeps_its_status() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let [one, _two] = cluster(data.path(), &addresses);
-    let changes = one.status_changes();
-    let watcher = thread::spawn(move || changes.collect::<Vec<_>>());
-    one.call(add("a")).unwrap();
-    let status = one.status();
-    let text = status.to_string();
-    assert!(addresses.iter().all(|address| text.contains(address.as_str())), "{text}");
-    one.stop().unwrap();
-    let seen = watcher.join().unwrap();
-    assert_eq!(seen.last().unwrap().to_string(), format!("{} stopped on request", status.core.id));
+    let (clone, group) = (one.with_timeout(PATIENCE), quorate::Group::clone(one.as_ref()));
+    drop(one);
+    clone.call(add("a")).unwrap();
+    assert!(clone.status().unwrap().to_string().contains("\n  n2: "));
+    drop(clone);
+    assert_eq!(group.status().unwrap().to_string(), "n1 stopped on request");
 }

@@ -28,6 +28,8 @@ fn beginning(log: &Log) -> Vec<(Level, String)> {
     let mut lines = log.lines();
     lines.truncate(1 + lines.iter().position(|(_, line)| line.contains("ready for commands")).unwrap());
     lines.retain(|(_, line)| !OF_BUSY_MACHINES.iter().any(|words| line.contains(words)));
+    // Each other server has a line with its address.
+    lines.retain(|(_, line)| !line.contains(" is at "));
     let is_election = |line: &str| line.contains("lead term") || line.contains("leads term");
     lines.dedup_by(|(_, later), (_, line)| is_election(later) && is_election(line));
     lines
@@ -61,11 +63,7 @@ fn a_healthy_start_is_told_in_five_lines() {
         ];
         expect_story(log, beginnings);
     }
-    let follower = logs.iter().map(leading).find(|line| line.contains("leads term")).unwrap();
-    assert!(
-        addresses.iter().any(|address| follower.contains(address)),
-        "a leader is named by its address: {follower}"
-    );
+    assert_eq!(logs[0].count(&format!("n2 is at {}", addresses[1])), 1, "other lines name only the id");
 
     servers.remove(0).stop().unwrap();
     let log = Log::default();

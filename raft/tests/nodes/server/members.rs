@@ -5,7 +5,7 @@ mod learners;
 
 use quorate::{
     NodeId,
-    client::{Admin, AdminError},
+    admin::{Admin, AdminError},
     runtime::StopReason,
 };
 
@@ -13,7 +13,7 @@ use super::{groups::start_on, *};
 use crate::executor::block_on;
 
 fn voters(server: &Server<Words>) -> usize {
-    server.status().core.membership.voters.incoming.nodes().len()
+    server.status().unwrap().core.membership.voters.incoming.nodes().len()
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
         wait_until("the new server votes", || servers.iter().all(|server| voters(server) == servers.len()));
     }
     // From a server that need not lead.
-    servers[3].remove(&addresses[0]).wait(PATIENCE).unwrap();
+    servers[3].admin().remove(&addresses[0]).wait(PATIENCE).unwrap();
     let removed = servers.remove(0);
     wait_until("it knows that it was removed", || removed.stop_reason().is_some());
     assert!(matches!(removed.stop(), Err(StopReason::Removed)));
@@ -38,7 +38,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
     assert!(matches!(server(data.path(), &addresses[0]).start(Words::default()), Err(ServerError::Removed)));
 
     let next = &servers[1].addresses()[1].1.clone();
-    servers[2].transfer(next).wait(PATIENCE).unwrap();
+    servers[2].admin().group("main").transfer(next).wait(PATIENCE).unwrap();
     assert_eq!(leader(&servers), 1);
 }
 
@@ -47,7 +47,7 @@ fn a_server_that_was_removed_while_it_was_down_finds_out_when_it_is_started() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let [one, _two, three] = cluster(data.path(), &addresses);
     three.stop().unwrap();
-    one.remove("n3").wait(PATIENCE).unwrap();
+    one.admin().remove("n3").wait(PATIENCE).unwrap();
     let start = || server(data.path(), &addresses[2]).start(Words::default());
     let three = start().unwrap();
     wait_until("it knows that it was removed", || three.stop_reason().is_some());
@@ -80,18 +80,20 @@ fn operations_work_from_any_server_after_all_initial_members_were_replaced() {
     for (old, new) in addresses.iter().zip(&addresses[2..4]) {
         let joining = server(data.path(), new).join(&addresses[1]).learner();
         servers.push(joining.start(Words::default()).unwrap().with_timeout(PATIENCE));
-        initial_members[1].replace(old, new).wait(PATIENCE).unwrap();
+        initial_members[1].admin().replace(old, new).wait(PATIENCE).unwrap();
     }
     for initial_member in initial_members {
         wait_until("the initial member knows that it was removed", || initial_member.stop_reason().is_some());
     }
     let last = server(data.path(), &addresses[4]).join(&addresses[2]).start(Words::default()).unwrap();
     // As a future, and on a server that has only just come.
-    block_on(last.transfer(&addresses[4])).unwrap();
-    wait_until("the last server leads", || last.status().core.leader == Some(last.status().core.id));
-    last.remove(&addresses[2]).wait(PATIENCE).unwrap();
+    block_on(last.admin().group("main").transfer(&addresses[4])).unwrap();
+    wait_until("the last server leads", || {
+        last.status().unwrap().core.leader == Some(last.status().unwrap().core.id)
+    });
+    last.admin().remove(&addresses[2]).wait(PATIENCE).unwrap();
     assert_eq!(last.call(add("a")).unwrap(), 2);
-    let error = last.remove(&addresses[0]).wait(PATIENCE).unwrap_err().to_string();
+    let error = last.admin().remove(&addresses[0]).wait(PATIENCE).unwrap_err().to_string();
     assert!(error.contains("its servers are n4 at") && error.contains("n5 at"), "{error}");
 }
 
@@ -99,7 +101,7 @@ fn operations_work_from_any_server_after_all_initial_members_were_replaced() {
 fn the_last_server_cannot_be_removed() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses::<1>());
     let server = server(data.path(), &address).start(Words::default()).unwrap();
-    let error = server.remove("n1").wait(PATIENCE).unwrap_err().to_string();
+    let error = server.admin().remove("n1").wait(PATIENCE).unwrap_err().to_string();
     assert!(error.contains("n1 is the last member"), "{error}");
 }
 
@@ -107,7 +109,7 @@ fn the_last_server_cannot_be_removed() {
 fn a_server_that_removes_itself_says_that_it_is_done() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let [one, two] = cluster(data.path(), &addresses);
-    one.remove(&addresses[0]).wait(PATIENCE).unwrap();
+    one.admin().remove(&addresses[0]).wait(PATIENCE).unwrap();
     wait_until("it knows that it was removed", || one.stop_reason().is_some());
     assert!(matches!(one.stop(), Err(StopReason::Removed)));
     assert_eq!(two.call(add("a")).unwrap(), 1);
@@ -119,7 +121,7 @@ fn of_two_removals_that_are_safe_only_alone_one_is_refused() {
     let servers = cluster(data.path(), &addresses);
     servers[3].stop().unwrap();
     servers[2].call(add("a")).unwrap();
-    let removals = [0, 1].map(|place| servers[2].remove(&addresses[place]));
+    let removals = [0, 1].map(|place| servers[2].admin().remove(&addresses[place]));
     let errors: Vec<_> =
         removals.into_iter().filter_map(|mut removal| removal.wait(PATIENCE).err()).collect();
     assert!(matches!(&errors[..], [error] if error.to_string().contains("would stop")), "{errors:?}");
@@ -135,7 +137,7 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     let second = join(&addresses[1]);
     start_on(&second, "orders");
     let admin = Admin::builder([&addresses[0]]).secret(secret()).timeout(PATIENCE).connect();
-    for mut promotion in [first.promote(&addresses[1]), admin.promote(&addresses[1])] {
+    for mut promotion in [first.admin().promote(&addresses[1]), admin.promote(&addresses[1])] {
         wait_until(
             "the operation says what it waits for",
             || matches!(promotion.wait(Duration::ZERO), Err(AdminError::InProgress(text)) if text.contains("the group payments must have a replica")),
@@ -148,18 +150,11 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups_and_may_be_lost_meanwhil
     // The next server does not wait for the lost one.
     let third = join(&addresses[2]);
     let _groups = ["orders", "payments"].map(|name| start_on(&third, name));
-    first.promote(&addresses[2]).wait(PATIENCE).unwrap();
-    first.remove(&addresses[1]).wait(PATIENCE).unwrap();
-    assert!(
-        first.groups().iter().all(|group| !group.servers.contains(&addresses[1])),
-        "{:?}",
-        first.groups()
-    );
+    first.admin().promote(&addresses[2]).wait(PATIENCE).unwrap();
+    first.admin().remove(&addresses[1]).wait(PATIENCE).unwrap();
+    assert!(first.groups().iter().all(|group| !group.servers.contains(&NodeId(2))), "{:?}", first.groups());
     wait_until("the groups are on the two remaining servers", || {
-        first
-            .groups()
-            .iter()
-            .all(|group| group.servers == [&*addresses[0], &addresses[2]] && !group.is_moving)
+        first.groups().iter().all(|group| group.servers == [1, 3].map(NodeId) && !group.is_moving)
     });
 }
 
@@ -172,18 +167,19 @@ fn a_server_is_not_removed_if_its_replica_could_move_only_to_a_server_that_is_do
     };
     let _groups: Vec<_> = servers.iter().map(place).collect();
     servers.pop().unwrap().stop().unwrap();
-    let refusal = servers[1].remove(&addresses[0]).wait(PATIENCE).unwrap_err().to_string();
+    let refusal = servers[1].admin().remove(&addresses[0]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("the group orders") && refusal.contains("start n4"), "{refusal}");
     // The advice works.
-    servers[1].remove(&addresses[3]).wait(PATIENCE).unwrap();
-    servers[1].remove(&addresses[0]).wait(PATIENCE).unwrap();
+    servers[1].admin().remove(&addresses[3]).wait(PATIENCE).unwrap();
+    servers[1].admin().remove(&addresses[0]).wait(PATIENCE).unwrap();
 }
 
 #[test]
 fn a_server_does_not_replace_itself() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let servers = cluster(data.path(), &addresses);
-    let refusal = servers[0].replace(&addresses[1], &addresses[1]).wait(PATIENCE).unwrap_err().to_string();
+    let refusal =
+        servers[0].admin().replace(&addresses[1], &addresses[1]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("n2 cannot replace itself"), "{refusal}");
 }
 
@@ -194,12 +190,12 @@ fn a_replacement_that_is_cancelled_leaves_the_old_server_in_the_cluster() {
     let _groups = servers.each_ref().map(|server| start_on(server, "orders"));
     let _new =
         server(data.path(), &addresses[3]).join(&addresses[0]).learner().start(Words::default()).unwrap();
-    let mut replace = servers[0].replace(&addresses[2], &addresses[3]);
+    let mut replace = servers[0].admin().replace(&addresses[2], &addresses[3]);
     wait_until("the new server lacks the group", || match replace.wait(Duration::ZERO) {
         Err(AdminError::InProgress(text)) => text.contains("n4 says: the group orders must have a replica"),
         end => panic!("{end:?}"),
     });
-    servers[0].remove(&addresses[3]).wait(PATIENCE).unwrap();
+    servers[0].admin().remove(&addresses[3]).wait(PATIENCE).unwrap();
     assert!(matches!(replace.wait(PATIENCE), Err(AdminError::Refused(_))));
     assert_eq!((servers[0].addresses().len(), voters(&servers[0])), (3, 3));
 }
@@ -213,7 +209,7 @@ fn a_group_that_was_lost_with_a_disk_does_not_keep_that_server_among_the_voters(
     std::fs::remove_dir_all(directory(data.path(), &addresses[2])).unwrap();
     let _new =
         server(data.path(), &addresses[2]).join(&addresses[0]).take_over().start(Words::default()).unwrap();
-    first.promote(&addresses[2]).wait(PATIENCE).unwrap();
+    first.admin().promote(&addresses[2]).wait(PATIENCE).unwrap();
     second.stop().unwrap();
     assert_eq!(first.call(add("a")).unwrap(), 1);
 }

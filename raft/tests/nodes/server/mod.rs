@@ -142,7 +142,7 @@ fn cluster<const N: usize>(data: &Path, addresses: &[String; N]) -> [Server<Word
 
 /// Waits until the read replica at `address` has joined. A demotion waits for that, and changes nothing for a read replica.
 fn wait_for_read_replica(member: &Server<Words>, address: &str) {
-    member.demote(address).wait(PATIENCE).unwrap();
+    member.admin().demote(address).wait(PATIENCE).unwrap();
 }
 
 /// Waits until one of the servers leads, and returns its position.
@@ -150,7 +150,7 @@ fn leader(servers: &[Server<Words>]) -> usize {
     let mut found = None;
     wait_until("one of the servers leads", || {
         found = servers.iter().position(|server| {
-            let core = server.status().core;
+            let core = server.status().unwrap().core;
             core.leader == Some(core.id)
         });
         found.is_some()

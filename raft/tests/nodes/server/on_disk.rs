@@ -111,7 +111,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
     // Both logs begin with receipts now. The next group commits nothing yet.
     wait_until("the logs are cut", || {
         let made = groups[2].status().map_or(0, |status| status.counters.snapshots_made);
-        made > 0 && servers[2].status().counters.snapshots_made > 0
+        made > 0 && servers[2].status().unwrap().counters.snapshots_made > 0
     });
     let late = servers.each_ref().map(|server| group(server, "late"));
     assert_eq!(late[0].call(add("word")).unwrap(), 1);
@@ -147,7 +147,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_after_a_lost_majority() {
         assert_eq!(group(server, "early").call(count()).unwrap(), 100);
         assert_eq!(group(server, "late").call(count()).unwrap(), 1);
     }
-    wait_until("both are members", || first.status().core.membership.voters.nodes().count() == 2);
+    wait_until("both are members", || first.status().unwrap().core.membership.voters.nodes().count() == 2);
     first.stop().unwrap();
     drop(first);
     let again = start(builder(&new, &addresses[2]));
@@ -184,7 +184,7 @@ fn a_cluster_with_its_state_on_disk_goes_on_with_a_backup() {
         assert_eq!(orders.call(add("word")).unwrap(), count);
     }
     let file = data.path().join("cluster.backup");
-    old.backup(&file).wait(PATIENCE).unwrap();
+    old.admin().backup(&file).wait(PATIENCE).unwrap();
     Backup::open(&file).unwrap().restore(path(1), |_| {}).unwrap();
     let new = start(builder(&path(1), &addresses[1]));
     assert_eq!(new.read(count).unwrap(), 100);
@@ -197,7 +197,7 @@ fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
     let (path, file) = (data.path().join("server"), data.path().join("backup"));
     let server = start(builder(&path, &address));
     server.call(add("illegible")).unwrap();
-    let error = server.backup(&file).wait(PATIENCE).unwrap_err().to_string();
+    let error = server.admin().backup(&file).wait(PATIENCE).unwrap_err().to_string();
     assert!(error.contains("a word is illegible"), "{error}");
     assert!(!file.exists());
     assert_eq!(fs::read_dir(path.join("states")).unwrap().count(), 1, "the restored copy was removed");
@@ -255,7 +255,7 @@ fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
     );
     wait_until("the log is compacted", || {
         server.call(add("word")).unwrap();
-        server.status().counters.snapshots_made > 0
+        server.status().unwrap().counters.snapshots_made > 0
     });
     assert!(synced(data.path()).is_some());
 }
@@ -269,15 +269,15 @@ fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
         builders.map(|builder| scope.spawn(|| start(builder))).map(|server| server.join().unwrap())
     });
     assert_eq!(servers[0].call(add("word")), Ok(1));
-    servers[0].transfer(&addresses[0]).wait(PATIENCE).unwrap();
+    servers[0].admin().group("main").transfer(&addresses[0]).wait(PATIENCE).unwrap();
     wait_until("the second server knows that", || {
-        servers[1].status().core.leader.is_some_and(|leader| leader.0 == 1)
+        servers[1].status().unwrap().core.leader.is_some_and(|leader| leader.0 == 1)
     });
     let hangs = path(0).join("states/1-1/hangs");
     fs::write(&hangs, "").unwrap();
     let mut call = servers[0].call_async(add("word"));
     wait_until("another server leads", || {
-        servers[1].status().core.leader.is_some_and(|leader| leader.0 != 1)
+        servers[1].status().unwrap().core.leader.is_some_and(|leader| leader.0 != 1)
     });
     assert_eq!(servers[1].call(add("other")), Ok(1));
     fs::remove_file(hangs).unwrap();

@@ -65,7 +65,7 @@ fn one_of_three_servers_goes_on_as_a_successor_which_the_others_join() {
         assert_eq!(other.read(|words| words.0["main"]).unwrap(), 2);
         assert_eq!(start_group(other).call(add("group")).unwrap(), before + 1);
     }
-    wait_until("all are members", || first.status().core.membership.voters.nodes().count() == 3);
+    wait_until("all are members", || first.status().unwrap().core.membership.voters.nodes().count() == 3);
     // The new cluster survives what the old one would have survived.
     first.stop().unwrap();
     assert_eq!(others[0].call(add("main")).unwrap(), 3);
@@ -83,7 +83,7 @@ fn a_server_of_the_old_cluster_that_comes_back_is_refused_and_told_why() {
     let joined = server(data.path(), "new-2").listen(&addresses[1]).join(&addresses[2]);
     let joined = joined.start(Words::default()).unwrap();
     let _groups = [&first, &joined].map(start_group);
-    wait_until("both are members", || first.status().core.membership.voters.nodes().count() == 2);
+    wait_until("both are members", || first.status().unwrap().core.membership.voters.nodes().count() == 2);
 
     let old_log = Log::default();
     let old = server(data.path(), &addresses[0]).logger(old_log.logger()).start(Words::default()).unwrap();
@@ -221,7 +221,7 @@ fn the_snapshot_before_a_damaged_one_is_used() {
     let server = builder.start(Words::default()).unwrap().with_timeout(PATIENCE);
     // The log must not begin with its first entry any more.
     let mut count = 0;
-    while count < 80 || server.status().counters.snapshots_made < 2 {
+    while count < 80 || server.status().unwrap().counters.snapshots_made < 2 {
         server.call(add(&key(count))).unwrap();
         count += 1;
     }

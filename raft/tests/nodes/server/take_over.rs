@@ -18,12 +18,12 @@ fn a_server_that_can_repair_its_data_stays_the_member_that_it_is() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<3>());
     let [_one, _two, three] = cluster(data.path(), &addresses);
     three.call(add("damaged")).unwrap();
-    let (before, path) = (three.status().core.id, directory(data.path(), &addresses[2]));
+    let (before, path) = (three.status().unwrap().core.id, directory(data.path(), &addresses[2]));
     drop(three);
     damage_entry(&path, "damaged");
     edit(&path.join("identity"), |bytes| bytes[9] ^= 1);
     let three = server(data.path(), &addresses[2]).start(Words::default()).unwrap();
-    assert_eq!(three.status().core.id, before);
+    assert_eq!(three.status().unwrap().core.id, before);
     assert_eq!(three.with_timeout(PATIENCE).read(|words| words.0["damaged"]).unwrap(), 1);
 }
 
@@ -37,7 +37,7 @@ fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
     for (number, damage) in
         [damage_log, |path: &Path| fs::write(path.join("identity"), "?").unwrap()].iter().enumerate()
     {
-        let before = servers[at].status().core.id;
+        let before = servers[at].status().unwrap().core.id;
         servers[at].stop().unwrap();
         damage(&path);
         let error = server(data.path(), &addresses[at]).start(Words::default()).err().unwrap().to_string();
@@ -49,9 +49,9 @@ fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
         let again = server(data.path(), &addresses[at]).join(&addresses[(at + 1) % 3]).take_over();
         servers[at] = again.start(Words::default()).unwrap().with_timeout(PATIENCE);
         assert_eq!(servers[at].read(|words| words.0["a"]).unwrap(), number as u64 + 2);
-        assert_ne!(servers[at].status().core.id, before, "it has forgotten what it had promised");
+        assert_ne!(servers[at].status().unwrap().core.id, before, "it has forgotten what it had promised");
         wait_until("the server is a voter in its own place", || {
-            let voters = servers[at].status().core.membership.voters;
+            let voters = servers[at].status().unwrap().core.membership.voters;
             voters.nodes().count() == 3 && !voters.contains(before)
         });
     }

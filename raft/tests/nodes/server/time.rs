@@ -78,7 +78,7 @@ fn a_value_expires_on_all_servers_although_nobody_calls_and_also_after_the_death
     let mut servers = start_all(data.path());
     expires(|keep| servers[0].call(keep).unwrap(), || servers.iter().map(held).sum(), || ());
 
-    let leads = |server: &Server<Tokens>| server.status().core.role == StateRole::Leader;
+    let leads = |server: &Server<Tokens>| server.status().unwrap().core.role == StateRole::Leader;
     wait_until("one of the servers leads", || servers.iter().any(leads));
     let leader = servers.remove(servers.iter().position(leads).unwrap());
     expires(
@@ -146,15 +146,17 @@ fn a_new_leader_counts_the_quiet_time_before_the_death_of_the_old_one() {
     let (before, sent) = eventually("a leader has stayed for the whole quiet time", || {
         let sent = Instant::now();
         let before = servers.iter().map(time_of_command).max().unwrap();
-        let last = servers[0].status().core.last_index;
-        wait_until("all have the commands", || servers.iter().all(|one| one.status().core.applied >= last));
-        let changes = || servers.iter().map(|one| one.status().counters.leader_changes).sum::<u64>();
+        let last = servers[0].status().unwrap().core.last_index;
+        wait_until("all have the commands", || {
+            servers.iter().all(|one| one.status().unwrap().core.applied >= last)
+        });
+        let changes = || servers.iter().map(|one| one.status().unwrap().counters.leader_changes).sum::<u64>();
         let earlier = changes();
         thread::sleep(QUIET);
-        let have_leader = servers.iter().all(|one| one.status().core.leader.is_some());
+        let have_leader = servers.iter().all(|one| one.status().unwrap().core.leader.is_some());
         (have_leader && changes() == earlier).then_some((before, sent))
     });
-    let leads = |server: &Server<Tokens>| server.status().core.role == StateRole::Leader;
+    let leads = |server: &Server<Tokens>| server.status().unwrap().core.role == StateRole::Leader;
     let leader = eventually("one of the servers leads", || servers.iter().position(leads));
     servers.remove(leader).stop().unwrap();
     let passed = time_of_command(&servers[0]) - before;

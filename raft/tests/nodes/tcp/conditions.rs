@@ -34,10 +34,10 @@ fn a_transport_whose_messages_no_node_takes_says_what_is_missing_and_when_it_is_
         other.send(notice(2, 1, number));
         (log.count("`TcpTransport::attach`") > 0).then_some(())
     });
-    assert_eq!(log.count("the node was attached"), 0);
+
     unattached.attach(Nobody);
     unattached.attach(Nobody);
-    assert_eq!((log.count("`TcpTransport::attach`"), log.count("the node was attached")), (1, 1));
+    assert_eq!(log.count("`TcpTransport::attach`"), 1);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_peer_without_an_address_is_named_until_there_is_one() {
     });
     transport.set_peer(NodeId(2), "127.0.0.1:1");
     transport.set_peer(NodeId(2), "127.0.0.1:2");
-    assert_eq!((log.count("is not known"), log.count("messages to n2 no longer lack an address")), (1, 1));
+    assert_eq!((log.count("is not known"), log.count("n2 is at ")), (1, 1));
 }
 
 #[test]

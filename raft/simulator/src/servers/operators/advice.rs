@@ -81,7 +81,10 @@ impl Operators {
     /// Does what a leader logs about a server that has joined just before a new version: "start a later program there".
     pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
         let Some(advice) = self.context.lock().update_advice.take() else { return };
-        let is_named = |at: &usize| !hosts[*at].options.is_latest && advice.contains(&hosts[*at].address());
+        let is_named = |at: &usize| {
+            !hosts[*at].options.is_latest
+                && hosts[*at].status().is_some_and(|status| advice.starts_with(&format!(" {} ", status.node)))
+        };
         if let Some(at) = hosts.wanted().into_iter().find(is_named) {
             hosts.install(at, true, self.reading_time());
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::client::AdminError;
+use quorate::admin::AdminError;
 
 use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     servers::{
         api::{self, AdminRequest},
         hosts::{Directory, Hosts, RESTART_AFTER},
-        shared::group_name,
+        shared::name_of,
     },
 };
 
@@ -62,8 +62,7 @@ impl Operators {
     fn begin_attempt(&mut self, hosts: &Hosts, number: usize) {
         let job = &self.jobs[number];
         let (request, via, began) = (request(hosts, job), job.via, self.context.now());
-        let is_of_group = matches!(job.goal, Goal::Transfer(_) | Goal::MoveReplica { .. });
-        let group = if is_of_group { job.group } else { 0 };
+
         let backup = if let AdminRequest::Backup(path) = &request {
             let shared = self.context.lock();
             let histories = shared
@@ -83,7 +82,7 @@ impl Operators {
         let attempt = if via == Via::Server {
             let (process, program) = (running.process.clone(), running.output.lock().program.clone());
             let task = process.spawn("operator", move || {
-                program.upgrade().ok_or(AdminError::Aborted)?.administer(group, &request)
+                program.upgrade().ok_or(AdminError::Aborted)?.administer(&request)
             });
             Attempt { task, process, host: Some(at), began, backup }
         } else {
@@ -94,7 +93,7 @@ impl Operators {
             };
             let (plan, process) = (self.context.plan.clone(), self.machine.start_process("admin"));
             let task = process.spawn("operator", move || {
-                api::administer(&plan, &addresses, cluster, &request).map(|()| false)
+                api::administer(&api::admin(&plan, &addresses, cluster), &request).map(|()| false)
             });
             Attempt { task, process, host: None, began, backup }
         };
@@ -157,19 +156,17 @@ impl Operators {
 }
 
 fn request(hosts: &Hosts, job: &Job) -> AdminRequest {
-    let (address, group) = (|at: &usize| hosts[*at].address(), group_name(job.group));
+    let (address, group) = (|at: &usize| hosts[*at].address(), name_of(job.group));
     match &job.goal {
         Goal::Add(at) | Goal::Promote(at) => AdminRequest::Promote(address(at)),
         Goal::Demote(at) => AdminRequest::Demote(address(at)),
         Goal::Remove(old) => AdminRequest::Remove(address(old)),
         Goal::Replace { old, new } => AdminRequest::Replace { old: address(old), new: address(new) },
         Goal::Transfer(to) => AdminRequest::Transfer { group, to: address(to) },
-        Goal::RemoveGroup(_) => AdminRequest::RemoveGroup(group.unwrap_or_default()),
-        Goal::MoveReplica { old, new } => AdminRequest::MoveReplica {
-            group: group.unwrap_or_default(),
-            old: address(old),
-            new: address(new),
-        },
+        Goal::RemoveGroup(_) => AdminRequest::RemoveGroup(group),
+        Goal::MoveReplica { old, new } => {
+            AdminRequest::MoveReplica { group, old: address(old), new: address(new) }
+        }
         Goal::BalanceLeaders => AdminRequest::BalanceLeaders,
         Goal::Inspect => AdminRequest::Inspect { servers: hosts.wanted().len() },
         Goal::Backup => AdminRequest::Backup(format!("/backup-{}", hosts.context.now().as_micros())),

@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{client::AdminError, runtime::Failure};
+use quorate::{
+    admin::{AdminError, FailureCause},
+    runtime::Failure,
+};
 
 use super::{AdminTask, Operators};
 use crate::{
@@ -26,7 +29,7 @@ use crate::{
         hosts::Hosts,
         ledger::Command,
         program::STATUS_INTERVAL,
-        shared::{Context, group_name},
+        shared::{Context, name_of},
     },
 };
 
@@ -93,8 +96,8 @@ fn fail() {
 /// Returns whether a planted bug explains this failure.
 pub(in crate::servers) fn is_planted(failure: &Failure) -> bool {
     failure.message == MESSAGE
-        || (failure.cause == "abort" && number_in(failure).is_some())
-        || (failure.cause == "promise" && PLANTED.with_borrow(|planted| !planted.is_empty()))
+        || (failure.cause == FailureCause::Abort && number_in(failure).is_some())
+        || (failure.cause == FailureCause::Promise && PLANTED.with_borrow(|planted| !planted.is_empty()))
 }
 
 /// Returns the number of the planted command that a failure shows.
@@ -253,7 +256,7 @@ impl FailureOperator {
     /// Skips a failure that a server reports.
     fn begin_handling(&mut self, hosts: &mut Hosts, operators: &Operators) {
         let mut failures: Vec<_> = hosts.statuses().flat_map(|status| status.failures.clone()).collect();
-        failures.retain(|(_, failure)| matches!(&failure.cause[..], "panic" | "abort"));
+        failures.retain(|(_, failure)| matches!(failure.cause, FailureCause::Panic | FailureCause::Abort));
         if let Some((group, failure)) = self.random.pick(&failures).cloned() {
             self.begin_skip(hosts, operators, group, &failure);
             hosts.disturb();
@@ -273,7 +276,7 @@ impl FailureOperator {
             // A server that has applied the command is down by then.
             os::sleep(TICK);
 
-            admin.skip(group_name(group).as_deref(), index).wait(Duration::MAX)
+            admin.group(name_of(group)).skip(index).wait(Duration::MAX)
         });
         self.task = Some((task, number));
     }

@@ -10,8 +10,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use quorate::{
     GroupId,
-    client::{Admin, AdminError},
-    server::GroupOverview,
+    admin::{Admin, AdminError},
 };
 
 use self::roles::{prepare_demotion, prepare_promotion};
@@ -30,6 +29,7 @@ use crate::{
     os::{Machine, Process, Task},
     plan::{AdminOp, Target, Via},
     random::Random,
+    servers::{api::Placement, shared::name_of},
 };
 
 /// An operator's program, while it runs.
@@ -189,7 +189,7 @@ impl Operators {
         hosts: &mut Hosts,
         group: usize,
         target: Target,
-        overview: Option<GroupOverview>,
+        overview: Option<Placement>,
     ) -> Step<Goal> {
         let mut servers = overview.ok_or(Abort::Skipped("there is no such group"))?.servers;
         // The overview may not show the operator's own latest moves yet.
@@ -324,7 +324,7 @@ fn prepare(cluster: &mut ServerCluster, group: usize, op: AdminOp) -> Step<Optio
                 0 => AdminRequest::Promote(wrong),
                 1 => AdminRequest::Remove(wrong),
                 2 => AdminRequest::Replace { old, new: wrong },
-                _ => AdminRequest::Transfer { group: None, to: wrong },
+                _ => AdminRequest::Transfer { group: name_of(0), to: wrong },
             })
         }
     }))

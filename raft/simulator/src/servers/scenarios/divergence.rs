@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::server::Comparison;
+use quorate::admin::Comparison;
 
 use crate::{
     counts::Count,
@@ -22,7 +22,7 @@ use crate::{
         ledger::Command,
         operators::AdminTask,
         require,
-        shared::{Context, group_name},
+        shared::{Context, name_of},
         workload,
     },
     violation::ensure,
@@ -55,7 +55,7 @@ pub(in crate::servers) fn correct_program() {
 
 /// Checks the differences that a server reports, or that an operator has found.
 pub(in crate::servers) fn check_alarms(context: &Context, comparisons: &[Comparison]) {
-    let planted = context.lock().diverged.map(|group| group_name(group).unwrap_or_default());
+    let planted = context.lock().diverged.map(name_of);
     for comparison in comparisons.iter().filter(|comparison| comparison.differs()) {
         let is_planted = planted.as_ref() == Some(&comparison.group);
         context.report(0, ensure(is_planted, NO_FALSE_ALARMS, || comparison.to_string()));
@@ -110,10 +110,9 @@ pub(super) fn diverge(
 fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, verifies: bool) -> Step {
     let servers = |mark: bool| {
         let hosts = marks.iter().filter(|(_, is_marked)| **is_marked == mark);
-        hosts.filter_map(|(at, _)| Some(cluster.hosts[*at].status()?.node.0)).collect::<BTreeSet<_>>()
+        hosts.filter_map(|(at, _)| Some(cluster.hosts[*at].status()?.node)).collect::<BTreeSet<_>>()
     };
-    let (name, expected) =
-        (group_name(group).unwrap_or_default(), BTreeSet::from([servers(true), servers(false)]));
+    let (name, expected) = (name_of(group), BTreeSet::from([servers(true), servers(false)]));
     let is_right = |it: &Comparison| {
         it.group == name
             && it.states.iter().map(|servers| servers.iter().copied().collect()).collect::<BTreeSet<_>>()
@@ -204,9 +203,8 @@ pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, targe
 /// Checks that a comparison shows all replicas to be equal. They must have converged.
 pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
     for comparison in verify(cluster)? {
-        let is_alone = comparison.states.is_empty() && comparison.unchecked.len() == 1;
         // A user's state need not have a digest, and a plan for it may have a network that is too slow.
-        if !comparison.unchecked.is_empty() && !is_alone && !workload::exists() {
+        if !comparison.unchecked.is_empty() && !comparison.is_alone() && !workload::exists() {
             return Err(cluster.context.violate(
                 0,
                 DETECTION,
@@ -252,6 +250,6 @@ fn start_rebuild(cluster: &ServerCluster, group: usize, at: usize, from: usize) 
     let [server, from] = [at, from].map(|at| cluster.hosts[at].address());
     cluster.context.note(format!("rebuild group {group} on {server} from {from}"));
     cluster.operators.start_admin(&cluster.hosts, move |admin| {
-        admin.rebuild(group_name(group).as_deref(), server, from).wait(Duration::MAX)
+        admin.group(name_of(group)).replica(server).rebuild_from(from).wait(Duration::MAX)
     })
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate::{
     Consistency,
-    client::{Health, ServerStatus},
+    admin::{ClusterStatus, Health, MAIN_GROUP},
 };
 
 use super::outage::complete_operations;
@@ -13,15 +13,8 @@ use crate::{
     counts::Count,
     plan::{AdminOp, Fault, Impairment, PowerLoss, Target, Via},
     servers::{
-        Step,
-        api::Request,
-        clients::{BURST, OneShot},
-        cluster::ServerCluster,
-        injector::UNTIL_ENDED,
-        ledger::Command,
-        load,
-        program::Status,
-        require, workload,
+        Step, api::Request, clients::OneShot, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
+        load, program::Status, require, workload,
     },
     violation::Violation,
 };
@@ -61,8 +54,8 @@ pub(super) fn check_health(
     };
     let mut promised = usize::MAX;
     for _ in 0..2 {
-        let mut servers = reports(cluster)?;
-        if impairment.is_some() && Health::of(&servers).problems.is_empty() {
+        let mut status = status(cluster)?;
+        if impairment.is_some() && status.health.problems.is_empty() {
             return Err(cluster.context.violate(
                 group,
                 TRUTH,
@@ -70,10 +63,10 @@ pub(super) fn check_health(
             ));
         }
         // Most plans have a small group, which would hide what the status says about the others.
-        for report in servers.iter_mut().flat_map(|server| &mut server.report) {
-            report.quorums.retain(|quorum| quorum.group.is_empty() || quorum.voters.len() >= VOTERS_MIN);
+        for server in status.servers.values_mut() {
+            server.quorums.retain(|quorum| quorum.group == MAIN_GROUP || quorum.voters.len() >= VOTERS_MIN);
         }
-        promised = promised.min(Health::of(&servers).fault_tolerance.unwrap_or(0));
+        promised = promised.min(Health::of(&status).fault_tolerance.unwrap_or(0));
         cluster.run_for(INTERVAL)?;
     }
     if promised > 0 {
@@ -150,7 +143,7 @@ fn impair(
 pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
     let end = cluster.now() + cluster.context.plan.liveness_phase;
     loop {
-        let problems = health(cluster)?.problems;
+        let problems = status(cluster)?.health.problems;
         if problems.is_empty() {
             return Ok(());
         }
@@ -170,16 +163,11 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
     // The last faults may have left connections behind that have yet to time out.
     cluster.run_for(DETECTION / 2)?;
     cluster.heal()?;
-    let abandoned = cluster.context.lock().abandoned_commands;
+
     await_health(cluster)?;
     for _ in 0..QUESTIONS {
         cluster.run_for(INTERVAL)?;
-        let mut health = health(cluster)?;
-        if (cluster.context.lock().abandoned_commands - abandoned) as usize >= BURST {
-            health.problems.retain(|problem| {
-                !problem.contains("is overloaded") && !problem.contains("clients ask for more")
-            });
-        }
+        let health = status(cluster)?.health;
         let voters = |status: Arc<Status>| {
             status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
         };
@@ -195,16 +183,11 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
     Ok(())
 }
 
-fn health(cluster: &mut ServerCluster) -> Step<Health> {
-    Ok(Health::of(&reports(cluster)?))
-}
-
-fn reports(cluster: &mut ServerCluster) -> Step<Vec<ServerStatus>> {
-    let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.reports());
-    let servers = cluster.await_admin(task, "the status")?;
-    let servers =
-        servers.map_err(|error| cluster.context.violate(0, TRUTH, format!("there is none: {error}")))?;
-    let health = Health::of(&servers);
-    cluster.context.note(format!("{health}: {:?}", health.problems));
-    Ok(servers)
+fn status(cluster: &mut ServerCluster) -> Step<ClusterStatus> {
+    let task = cluster.operators.start_admin(&cluster.hosts, |admin| admin.status());
+    let status = cluster.await_admin(task, "the status")?;
+    let status =
+        status.map_err(|error| cluster.context.violate(0, TRUTH, format!("there is none: {error}")))?;
+    cluster.context.note(format!("{}: {:?}", status.health, status.health.problems));
+    Ok(status)
 }

@@ -84,7 +84,8 @@ fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
     if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
         let reason = error.refusal();
-        event!(shared.conditions.after(reason.delay()), reason.name(), "refused a connection from {from}: {error}"; "times" => count);
+        let name = format!("caller_refused_{}", reason.name());
+        event!(shared.conditions.after(reason.delay()), &name, "refused a connection from {from}: {error}"; "times" => count);
     }
 }
 

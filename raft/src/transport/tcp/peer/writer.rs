@@ -145,8 +145,12 @@ mod tests {
 
     fn peer(room: usize) -> Peer {
         let logger = Logger::root(Discard, o!());
-        let peer =
-            Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &health::Conditions::new(logger));
+        let peer = Peer::new(
+            NodeId(2),
+            String::new(),
+            &TcpOptions::default(),
+            &crate::health::Conditions::new(logger),
+        );
         *peer.writer.lock() = Some(PeerWriter::new(Box::new(Narrow(room)), 1 << 20));
         peer
     }

@@ -130,9 +130,6 @@ impl Shared {
         }
     }
 
-    /// Ends the warnings about missing nodes, because a node was attached.
-    pub(super) fn record_attached(&self) {}
-
     /// Records that a message was dropped because the address of its receiver is not known.
     pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;

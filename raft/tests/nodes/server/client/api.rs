@@ -1,6 +1,6 @@
 //! One suite for all methods of [`Group`]. It runs for local and remote callers, and for the main group and a named one.
 
-use quorate::{Consistency, Group, client::AdminError, runtime::RefusalReason, typed::CallError};
+use quorate::{Consistency, Group, admin::AdminError, runtime::RefusalReason, typed::CallError};
 
 use super::*;
 use crate::executor::block_on;
@@ -53,12 +53,13 @@ impl Fixture {
     }
 
     fn the_leadership_goes_where_it_is_sent(&self, group: &Group<Words>) {
-        group.transfer(&self.addresses[3]).wait(PATIENCE).unwrap();
-        let there = if group.name() == "named" { &self.named[3] } else { &*self.servers[3] };
+        let admin = self.client().admin().group(group.name());
+        admin.transfer(&self.addresses[3]).wait(PATIENCE).unwrap();
+        let there = if group.name() == "named" { &self.named[3] } else { self.servers[3].as_ref() };
         wait_until("the server leads", || {
             there.status().is_some_and(|status| status.core.leader == Some(status.core.id))
         });
-        let error = group.transfer("nobody:1").wait(PATIENCE).unwrap_err();
+        let error = admin.transfer("nobody:1").wait(PATIENCE).unwrap_err();
         assert!(matches!(error, AdminError::Refused(_)), "{error}");
     }
 }

@@ -26,7 +26,7 @@ fn a_client_follows_the_leader_and_does_nothing_twice() {
     };
     for address in &addresses {
         let is_at_address = |server: &Server<Words>| {
-            let id = server.status().core.id;
+            let id = server.status().unwrap().core.id;
             server.addresses().iter().any(|(node, own)| own == address && *node == id)
         };
         let place = servers.iter().position(is_at_address);
@@ -64,7 +64,8 @@ fn a_client_learns_of_servers_that_nobody_has_named_to_it() {
     for count in 1..=4 {
         assert_eq!(client.call(add("a")).unwrap(), count);
     }
-    let named = servers.iter().position(|server| server.status().core.id == node_at(server, &addresses[0]));
+    let named =
+        servers.iter().position(|server| server.status().unwrap().core.id == node_at(server, &addresses[0]));
     servers.remove(named.unwrap()).stop().unwrap();
     assert_eq!(client.call(add("a")).unwrap(), 5);
 }
@@ -77,7 +78,7 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
     assert_eq!(client.call(add("a")).unwrap(), 1);
     let join = |at: usize| server(data.path(), &addresses[at]).join(&addresses[0]).start(Words::default());
     let _others = [join(1).unwrap(), join(2).unwrap()];
-    addresses[1..].iter().for_each(|address| first.promote(address).wait(PATIENCE).unwrap());
+    addresses[1..].iter().for_each(|address| first.admin().promote(address).wait(PATIENCE).unwrap());
     // The server looks for changes four times a second, and a client cannot be asked what it knows.
     thread::sleep(Duration::from_secs(1));
     first.stop().unwrap();

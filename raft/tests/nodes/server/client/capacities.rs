@@ -31,7 +31,7 @@ fn many_more_commands_than_the_window_are_each_sent_once() {
     let addresses = free_addresses::<1>();
     let [server] = cluster(data.path(), &addresses);
     let (client, count) = (client(addresses), 6 * window());
-    let entries = || server.status().core.last_index.0;
+    let entries = || server.status().unwrap().core.last_index.0;
     let before = entries();
     let both = |_| [server.call_async(add("word")), client.call_async(add("word"))];
     let calls: Vec<_> = (0..count).flat_map(both).collect();

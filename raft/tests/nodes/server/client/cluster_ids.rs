@@ -1,6 +1,6 @@
 //! Clients stay with their cluster, and follow only its successors.
 
-use quorate::{Consistency::Sequential, Group, client::Admin, recovery, typed::CallError};
+use quorate::{Consistency::Sequential, Group, admin::Admin, recovery, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -19,7 +19,7 @@ fn group(server: &Server<Words>, name: &str) -> Group<Words> {
 /// Takes a backup, and restores it into the folders with these names.
 fn restore(server: &Server<Words>, data: &Path, names: &[&str]) {
     let path = data.join(format!("{}.backup", names[0]));
-    server.backup(&path).wait(PATIENCE).unwrap();
+    server.admin().backup(&path).wait(PATIENCE).unwrap();
     for name in names {
         recovery::Backup::open(&path).unwrap().restore(data.join(name), |_| {}).unwrap();
     }
@@ -40,7 +40,7 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
     let (client, admin) =
         (client([address.clone()]), Admin::builder([&address]).secret(secret()).timeout(PATIENCE).connect());
     assert_eq!((client.cluster_id(), client.call(add("a"))), (None, Ok(1)));
-    admin.reports().unwrap();
+    admin.status().unwrap();
     let expected = old.cluster_id();
     assert_eq!([client.cluster_id(), admin.cluster_id()], [Some(expected); 2]);
     old.stop().unwrap();
@@ -67,9 +67,9 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
         assert_names(&error, [expected, found]);
         assert!(!matches!(error, CallError::Unreachable(_)), "it does not wait for the timeout: {error}");
     }
-    let operations = [admin.transfer("n1"), admin.backup(data.path().join("backup"), |_| {})];
+    let operations = [admin.group("main").transfer("n1"), admin.backup(data.path().join("backup"))];
     let errors = operations.map(|mut operation| operation.wait(PATIENCE).unwrap_err());
-    for error in errors.into_iter().chain([admin.reports().unwrap_err(), admin.groups().unwrap_err()]) {
+    for error in errors.into_iter().chain([admin.status().unwrap_err(), admin.groups().unwrap_err()]) {
         assert_names(&error, [expected, found]);
     }
     assert_eq!(other.call(add("d")), Ok(1));
@@ -110,7 +110,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
         (client([address.clone()]), Admin::builder([&address]).secret(secret()).timeout(PATIENCE).connect());
     let (orders, late) = (client.group::<Words>("orders"), client.group::<Words>("late"));
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(1), Ok(1)));
-    admin.reports().unwrap();
+    admin.status().unwrap();
     let staying = Client::<Words>::builder([&address])
         .secret(secret())
         .timeout(PATIENCE)
@@ -136,7 +136,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
     assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(2), Ok(2)));
     let error = late.call(add("a")).unwrap_err();
     assert!(matches!(error, CallError::GroupRemoved), "{error}");
-    admin.reports().unwrap();
+    admin.status().unwrap();
     assert_eq!([client.cluster_id(), admin.cluster_id()], [Some(third.cluster_id()); 2]);
     third.stop().unwrap();
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use parking_lot::Mutex;
-use quorate::{Group, TcpOptions, client::Admin, internals::RawClient, typed::CallError};
+use quorate::{Group, TcpOptions, admin::Admin, internals::RawClient, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;
@@ -166,7 +166,7 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
     proxies.iter().for_each(|proxy| proxy.delay(170));
     let through = |proxy: usize| [proxies[proxy].address.to_string()];
     let admin = Admin::builder(through(0)).secret(secret()).timeout(PATIENCE).connect();
-    let mut backup = admin.backup(data.path().join("backup"), |_| {});
+    let mut backup = admin.backup(data.path().join("backup"));
     let (asking, reading) = (client(through(1)), client(through(2)));
     let mut query = asking.query_async(count(&word));
     assert_eq!(reading.read(|words| words.0.len()).unwrap(), 1);
@@ -185,9 +185,7 @@ fn a_silent_server_does_not_make_an_admin_miss_the_others() {
     let given = [addresses[0].clone(), silent.local_addr().unwrap().to_string()];
     let answers_of_both = || {
         let admin = Admin::builder(&given).secret(secret()).timeout(Duration::from_millis(500)).connect();
-        admin
-            .reports()
-            .is_ok_and(|servers| servers.iter().filter(|server| server.report.is_ok()).count() == 2)
+        admin.status().is_ok_and(|status| status.servers.len() == 2)
     };
     // A busy machine may need more than one attempt.
     assert!((0..20).any(|_| answers_of_both()));
@@ -214,7 +212,7 @@ fn a_server_without_a_replica_reads_behind_a_slow_command() {
 fn a_leader_that_is_cut_off_from_its_peers_refuses_reads_when_it_has_stepped_down() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), free_addresses::<2>());
     let [one, two] = cluster(data.path(), &addresses);
-    one.transfer(&addresses[0]).wait(PATIENCE).unwrap();
+    one.admin().group("main").transfer(&addresses[0]).wait(PATIENCE).unwrap();
     let mut connection = RawClient::connect(
         &addresses[0],
         &TcpOptions { secret: Some(secret()), ..TcpOptions::default() },
@@ -222,7 +220,7 @@ fn a_leader_that_is_cut_off_from_its_peers_refuses_reads_when_it_has_stepped_dow
     )
     .unwrap();
     drop(two);
-    wait_until("the leader has stepped down", || one.status().core.leader.is_none());
+    wait_until("the leader has stepped down", || one.status().unwrap().core.leader.is_none());
     // The first read can never begin, so it waits for the whole timeout. The second one needs a leader.
     for (id, consistency) in [(1, &[4, 0xff, 0x7f][..]), (2, &[0])] {
         connection.send(id, &[&[1, 0, 1, 1, 1, 2], consistency, &[0]].concat()).unwrap();

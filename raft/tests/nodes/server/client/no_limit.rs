@@ -1,6 +1,6 @@
 //! `Duration::MAX` means that there is no limit, in every timeout and option.
 
-use quorate::{Consistency::Sequential, client::Admin, server::ServerConfig};
+use quorate::{Consistency::Sequential, admin::Admin, server::ServerConfig};
 
 use super::*;
 
@@ -48,10 +48,10 @@ fn servers_groups_clients_and_admins_work_without_limits() {
     assert_eq!(reads, [const { Ok(5) }; 5]);
 
     let admin = Admin::builder([&first]).secret(secret()).timeout(MAX).connect();
-    assert_eq!((admin.reports().unwrap().len(), admin.groups().unwrap().len()), (2, 1));
-    admin.group("orders").unwrap();
-    admin.transfer(&second).wait(MAX).unwrap();
-    admin.backup(data.path().join("backup"), |_| {}).wait(MAX).unwrap();
+    assert_eq!((admin.status().unwrap().servers.len(), admin.groups().unwrap().len()), (2, 1));
+    admin.group("orders").status().unwrap();
+    admin.group("main").transfer(&second).wait(MAX).unwrap();
+    admin.backup(data.path().join("backup")).wait(MAX).unwrap();
     [two, one].iter().for_each(|server| server.stop().unwrap());
 }
 

@@ -200,6 +200,7 @@ fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
         setup
             .server
             .status()
+            .unwrap()
             .session_usage
             .is_some_and(|usage| usage.sessions == SESSIONS_MAX && usage.evictions >= 2)
     });
@@ -212,9 +213,9 @@ fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
     let cost = |millis| Cost { reply_bytes: 0, millis };
     let calls: Vec<_> =
         [200].into_iter().chain([10; 40]).map(|millis| setup.server.call_async(cost(millis))).collect();
-    let before = setup.server.status().counters.ticks;
+    let before = setup.server.status().unwrap().counters.ticks;
     calls.into_iter().for_each(|mut call| drop(call.wait(PATIENCE).unwrap()));
-    assert!(setup.server.status().counters.ticks - before >= 15);
+    assert!(setup.server.status().unwrap().counters.ticks - before >= 15);
 }
 
 #[test]

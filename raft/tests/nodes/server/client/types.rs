@@ -151,7 +151,9 @@ impl Site {
 
 /// Sends commands until two more snapshots were made or have failed. So one of them has begun after this call.
 fn wait_for_snapshots(server: &Server<Bank>) {
-    let count = || server.status().counters.snapshots_made + server.status().counters.snapshots_failed;
+    let count = || {
+        server.status().unwrap().counters.snapshots_made + server.status().unwrap().counters.snapshots_failed
+    };
     let before = count();
     wait_until("snapshots are taken", || {
         server.call(Order::Deposit { account: 1, cents: 1 }).unwrap();
@@ -175,9 +177,9 @@ fn a_field_that_is_left_out_of_later_snapshots_survives_a_restart_and_a_backup()
         server.call(Order::Note(note)).unwrap();
         wait_for_snapshots(&server);
     }
-    assert_eq!(server.status().counters.snapshots_failed, 0);
+    assert_eq!(server.status().unwrap().counters.snapshots_failed, 0);
     let (bank, file) = (server.read(Bank::clone).unwrap(), site.data.path().join("backup"));
-    server.backup(&file).wait(PATIENCE).unwrap();
+    server.admin().backup(&file).wait(PATIENCE).unwrap();
     server.stop().unwrap();
 
     quorate::recovery::Backup::open(&file)
@@ -198,10 +200,10 @@ fn a_state_that_no_longer_decodes_keeps_its_log_and_gets_no_backup() {
     wait_for_snapshots(&server);
     server.call(Order::Owners(Vec::new())).unwrap();
     wait_for_snapshots(&server);
-    assert!(server.status().counters.snapshots_failed > 0);
+    assert!(server.status().unwrap().counters.snapshots_failed > 0);
 
     let file = site.data.path().join("backup");
-    let error = server.backup(&file).wait(PATIENCE).unwrap_err().to_string();
+    let error = server.admin().backup(&file).wait(PATIENCE).unwrap_err().to_string();
     assert!(error.contains("Bank") && error.contains("missing field `owners`"), "{error}");
     assert!(!file.exists());
 
@@ -285,7 +287,7 @@ fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
     assert!(matches!(looked, Err(CallError::ReadFailed(_))), "{looked:?}");
 
     wait_for_snapshots(&server);
-    assert_eq!(server.status().counters.snapshots_failed, 0);
+    assert_eq!(server.status().unwrap().counters.snapshots_failed, 0);
     server.stop().unwrap();
     let server = site.start("data");
     site.send_again(&second);

@@ -72,7 +72,7 @@ fn who_waits_misses_no_change_while_leaders_change_and_servers_stop() {
         if change % 20 == 0 {
             // Who waits on a server that stops is told so.
             let leader = servers.remove(leader(&servers));
-            let address = leader.report().address;
+            let address = leader.server_status().address;
             let mut waiting = leader.wait_until_async(more_than(CHANGES, "a"));
             let waiting = thread::spawn(move || waiting.wait(PATIENCE));
             thread::sleep(Duration::from_millis(100));
@@ -122,7 +122,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
     let [first, second] = start(servers).map(|server| server.unwrap().with_timeout(PATIENCE));
     first.call(add("a")).unwrap();
     drop(second);
-    wait_until("the server has lost its leader", || first.status().core.leader.is_none());
+    wait_until("the server has lost its leader", || first.status().unwrap().core.leader.is_none());
 
     let first = first.with_timeout(Duration::from_millis(1500));
     // On a busy machine, the timeout may pass while the last attempt is in progress.

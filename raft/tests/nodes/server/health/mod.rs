@@ -5,7 +5,7 @@ mod operations;
 
 use std::{fs, sync::Arc};
 
-use quorate::client::{Admin, AdminError, Health, Operation};
+use quorate::admin::{Admin, AdminError, Health, Operation};
 
 use self::disk::Disk;
 use super::{client::liveness::release, *};
@@ -19,7 +19,7 @@ pub(super) fn admin(addresses: &[String]) -> Admin {
 fn await_health(admin: &Admin, fault_tolerance: Option<usize>, words: &[&str]) -> Health {
     eventually(&format!("the status has {fault_tolerance:?} and {words:?}"), || {
         thread::sleep(Duration::from_millis(200));
-        let health = admin.health().ok()?;
+        let health = admin.status().map(|status| status.health).ok()?;
         let is_told = |words: &&str| health.problems.iter().any(|problem| problem.contains(words));
         let is_right = words.iter().all(is_told) && words.is_empty() == health.problems.is_empty();
         (is_right && health.fault_tolerance == fault_tolerance).then_some(health)
@@ -48,16 +48,28 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     disks[follower].hangs.store(true, Ordering::Relaxed);
     // No command is sent yet, so only the probe can find it.
     await_health(&admin, Some(0), &[&format!("{name} says: the disk has finished no write")]);
-    assert_eq!(servers[follower].report().readiness_failures().next().unwrap().name, "disk_stalled");
-    assert_eq!(servers[follower].report().impaired, [follower as u64 + 1], "also in groups that are idle");
+    assert_eq!(
+        servers[follower].server_status().readiness_failures().next().unwrap().kind,
+        quorate::admin::ConditionKind::DiskStalled
+    );
+    assert_eq!(
+        servers[follower].server_status().impaired,
+        [quorate::NodeId(follower as u64 + 1)],
+        "also in groups that are idle"
+    );
     let metrics = servers[follower].metrics().render();
     assert!(metrics.contains("condition=\"disk_stalled\",severity=\"critical\"} 1"), "{metrics}");
-    assert!(metrics.contains(&format!("quorate_fault_tolerance{{node=\"{name}\"}} 0")), "{metrics}");
+    let gauge = format!("quorate_fault_tolerance{{node=\"{name}\"}} 0");
+    wait_until("the gauge has it too", || servers[follower].metrics().render().contains(&gauge));
     wait_until("the log has it too", || log.count("so this server acknowledges nothing") > 0);
     servers[leader].call(add("a")).unwrap();
     await_health(&admin, Some(0), &[&format!("{name} does not keep up")]);
     let healthy = format!("n{}", (leader + 2) % 3 + 1);
-    for operation in [servers[leader].demote(&healthy), admin.remove(&healthy), admin.transfer(&name)] {
+    for operation in [
+        servers[leader].admin().demote(&healthy),
+        admin.remove(&healthy),
+        admin.group("main").transfer(&name),
+    ] {
         assert_refused(operation, &format!("first repair {name}, or remove it. {name} says: the disk"));
     }
 
@@ -80,13 +92,13 @@ fn l2_endless_query_or_apply_is_reported_by_the_server_that_it_blocks() {
     let query = local.query_async(Command::Count("slow query of health".to_owned()));
     let health = await_health(&admin, Some(0), &["n1 says: the state machine has been stuck in `query`"]);
     assert_eq!(health.weakest_group, "orders");
-    assert_eq!(servers[0].report().liveness_failures().count(), 0, "the other groups work");
+    assert_eq!(servers[0].server_status().liveness_failures().count(), 0, "the other groups work");
     release("slow query of health");
 
     let call = servers[0].call_async(add("slow command of health"));
     await_health(&admin, None, &["stuck in `apply`"]);
     wait_until("a server is not live", || {
-        servers.iter().any(|server| server.report().liveness_failures().count() > 0)
+        servers.iter().any(|server| server.server_status().liveness_failures().count() > 0)
     });
     release("slow command of health");
     await_health(&admin, Some(1), &[]);
@@ -109,8 +121,8 @@ fn backup_names_the_state_machine_that_is_stuck() {
     let data = tempfile::tempdir().unwrap();
     let server = Server::open(data.path().join("server")).start(Endless).unwrap();
     let _call = server.call_async(());
-    wait_until("it is stuck", || server.report().liveness_failures().count() > 0);
-    let error = server.backup(data.path().join("backup")).wait(3 * PATIENCE).unwrap_err().to_string();
+    wait_until("it is stuck", || server.server_status().liveness_failures().count() > 0);
+    let error = server.admin().backup(data.path().join("backup")).wait(3 * PATIENCE).unwrap_err().to_string();
     assert!(error.contains("stuck in `apply`") && !error.contains("majority"), "{error}");
 }
 
@@ -135,7 +147,7 @@ fn l3_server_whose_directory_is_gone_acknowledges_nothing_and_says_why() {
         assert!(!calls || server.call(add("b")).is_err());
         let reason = eventually("it stops", || server.stop_reason()).to_string();
         assert!(reason.contains("was deleted, moved or replaced"), "{reason}");
-        assert!(server.report().liveness_failures().any(|it| it.message.contains("was deleted")));
+        assert!(server.server_status().liveness_failures().any(|it| it.message.contains("was deleted")));
     }
 }
 
@@ -152,14 +164,17 @@ fn l3_directory_without_permissions_is_no_full_disk() {
         server.call(add(&"a".repeat(100_000))).unwrap();
     }
     wait_until("it names the cause", || {
-        let conditions = server.report().conditions;
-        conditions.iter().any(|it| it.name == "log_not_extended" && it.message.contains("permission denied"))
+        let conditions = server.server_status().conditions;
+        conditions.iter().any(|it| {
+            it.kind == quorate::admin::ConditionKind::LogNotExtended
+                && it.message.contains("permission denied")
+        })
     });
     // The writer would report a full disk after one command, and the next ones would be refused.
     for _ in 0..5 {
         server.call(add("b")).unwrap();
     }
-    assert!(!server.report().disk.is_full);
+    assert!(!server.status().unwrap().is_storage_full);
 }
 
 #[test]
@@ -167,8 +182,13 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
     let (data, [address]) = (tempfile::tempdir().unwrap(), free_addresses());
     let start =
         || server(data.path(), &address).logger(quorate::logging::discard()).start(Words::default()).unwrap();
-    let has_failed =
-        |server: &Server<Words>| server.report().conditions.iter().any(|it| it.name == "state_failed");
+    let has_failed = |server: &Server<Words>| {
+        server
+            .server_status()
+            .conditions
+            .iter()
+            .any(|it| it.kind == quorate::admin::ConditionKind::StateFailed)
+    };
     let server = start();
     let _call =
         server.group("orders").timeout(PATIENCE).start(Words::default()).unwrap().call_async(Command::Panic);
@@ -176,8 +196,12 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
     drop(server);
 
     let (server, admin) = (start(), admin(std::slice::from_ref(&address)));
-    let is_unhealthy =
-        || admin.health().is_ok_and(|health| !health.problems.is_empty() && health.fault_tolerance.is_none());
+    let is_unhealthy = || {
+        admin
+            .status()
+            .map(|status| status.health)
+            .is_ok_and(|health| !health.problems.is_empty() && health.fault_tolerance.is_none())
+    };
     assert!(is_unhealthy());
     await_health(&admin, None, &["this program does not start it"]);
     let _group = server.group("orders").timeout(PATIENCE).start(Words::default()).unwrap();
@@ -198,13 +222,17 @@ fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
     let wait_for = |names: &[&str]| {
         wait_until(&format!("the probe fails because of {names:?}"), || {
             thread::sleep(Duration::from_millis(200));
-            follower.report().readiness_failures().map(|it| it.name.as_str()).eq(names.iter().copied())
+            follower
+                .server_status()
+                .readiness_failures()
+                .map(|it| it.kind.to_string())
+                .eq(names.iter().copied())
         });
     };
     wait_for(&[]);
     proxy.cut();
     wait_for(&["leader_unreachable"]);
-    assert_eq!(follower.report().liveness_failures().count(), 0, "a restart would not help");
+    assert_eq!(follower.server_status().liveness_failures().count(), 0, "a restart would not help");
     proxy.heal();
     wait_for(&[]);
 }

@@ -48,7 +48,7 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
 
     orders.call(()).unwrap();
     await_health(&admin, None, &[failed]);
-    assert_refused(admin.transfer_group("orders", "n2"), failed);
+    assert_refused(admin.group("orders").transfer("n2"), failed);
     assert_refused(admin.remove("n1"), "the group orders would stop");
     admin.demote("n2").wait(PATIENCE).unwrap();
     assert_refused(admin.replace("n1", "n2"), "n2 cannot replace n1");
@@ -56,7 +56,7 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
     healthy.call(()).unwrap();
     await_health(&admin, Some(0), &["this replica of the main group has stopped applying"]);
     assert_refused(admin.promote("n2"), failed);
-    assert_eq!(healthy.report().learners, [2]);
+    assert_eq!(healthy.server_status().read_replicas, [quorate::NodeId(2)]);
 }
 
 #[test]
@@ -66,12 +66,12 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
     let orders = start_orders(&healthy, false);
     // The join cannot end before the group is started.
     let new = start_fragile(server_in(&data.path().join("2"), &second).join(&first), false);
-    let mut replace = healthy.replace("n1", "n2");
+    let mut replace = healthy.admin().replace("n1", "n2");
     await_obstacle(&mut replace, "n2 says: the group orders must have a replica");
     orders.call(()).unwrap();
     let _failing = start_orders(&new, true);
     await_obstacle(&mut replace, "n2 says: cannot apply the log");
-    healthy.remove("n2").wait(PATIENCE).unwrap();
+    healthy.admin().remove("n2").wait(PATIENCE).unwrap();
     assert_refused(replace, "n2 was removed from the cluster");
     orders.call(()).unwrap();
 }
@@ -88,14 +88,14 @@ fn l6_promotion_of_a_stalled_learner_says_why_it_waits_and_is_cancelled_or_refus
     wait_for_read_replica(&voter, &second);
     // The promotion cannot end before the learner has started this group too.
     let _orders = voter.group("orders").timeout(PATIENCE).start(Words::default()).unwrap();
-    let mut promotion = voter.promote("n2");
+    let mut promotion = voter.admin().promote("n2");
     await_obstacle(&mut promotion, "n2 says: the group orders must have a replica");
 
     disk.hangs.store(true, Ordering::Relaxed);
     await_obstacle(&mut promotion, "n2 says: the disk has finished no write");
-    voter.demote("n2").wait(PATIENCE).unwrap();
+    voter.admin().demote("n2").wait(PATIENCE).unwrap();
     assert_refused(promotion, "another operation has demoted n2");
-    assert_refused(voter.promote("n2"), "n2 cannot get a vote");
+    assert_refused(voter.admin().promote("n2"), "n2 cannot get a vote");
     assert_eq!(voter.call(add("a")).unwrap(), 1);
 
     disk.hangs.store(false, Ordering::Relaxed);

@@ -37,10 +37,8 @@ fn e21_all_servers_return_at_new_addresses_while_strangers_have_the_old_ones() {
         (2, 2)
     );
     wait_for_table(&servers, &new);
-    let reports = Admin::builder([&new[1]]).secret(secret()).timeout(PATIENCE).connect().reports().unwrap();
-    assert!(
-        reports.iter().map(|server| (&server.address, server.report.is_ok())).eq(new.iter().zip([true; 3]))
-    );
+    let status = Admin::builder([&new[1]]).secret(secret()).timeout(PATIENCE).connect().status().unwrap();
+    assert!(status.servers.values().map(|server| &server.address).eq(&new) && status.unreachable.is_empty());
     assert_eq!(other_cluster.addresses().len(), 1);
 }
 
@@ -52,15 +50,15 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_c
     let [one, two] = [0, 1].map(|at| moved(data.path(), &old[at], &new[at], &[]));
     wait_for_table([&one, &two], &[new[0].clone(), new[1].clone(), String::new()]);
     // This address names n2 now, and n3 is down.
-    let refusal = one.remove(&old[2]).wait(PATIENCE).unwrap_err().to_string();
+    let refusal = one.admin().remove(&old[2]).wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("without n2") && refusal.contains("start n3"), "{refusal}");
-    let conditions = [&one, &two].map(|server| server.report().conditions).concat();
+    let events = [&one, &two].map(|server| server.server_status().events).concat();
     assert!(
-        conditions.iter().all(|it| it.name != "caller_refused"),
-        "n2 has called n1 at its own address: {conditions:?}"
+        events.iter().all(|it| !it.text.contains("refused a connection")),
+        "n2 has called n1 at its own address: {events:?}"
     );
-    let reports = Admin::builder([&new[0]]).secret(secret()).timeout(PATIENCE).connect().reports().unwrap();
-    assert!(reports.len() == 3 && reports[2].node == Some(3) && reports[2].report.is_err(), "{reports:?}");
+    let status = Admin::builder([&new[0]]).secret(secret()).timeout(PATIENCE).connect().status().unwrap();
+    assert!(status.servers.len() == 2 && status.unreachable.keys().eq(&[NodeId(3)]), "{status:?}");
 
     let three = moved(data.path(), &old[2], &new[2], &[]);
     assert_eq!(three.call(add("a")).unwrap(), 2);
@@ -72,11 +70,13 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids_and_the_last_one_may_c
 fn e21_one_server_with_the_new_list_connects_all_even_after_a_second_move() {
     let (data, [old, between, new]) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| free_addresses::<3>()));
     let servers = cluster(data.path(), &old);
-    servers[0].demote(&old[2]).wait(PATIENCE).unwrap();
+    servers[0].admin().demote(&old[2]).wait(PATIENCE).unwrap();
     drop(servers);
     // These two find each other, but cannot commit anything.
     let minority = [0, 2].map(|at| moved(data.path(), &old[at], &between[at], &between));
-    wait_until("they have found each other", || minority[0].status().addresses[&NodeId(3)] == between[2]);
+    wait_until("they have found each other", || {
+        minority[0].server_status().addresses[&NodeId(3)] == between[2]
+    });
     drop(minority);
 
     let servers =
@@ -103,8 +103,10 @@ fn the_answer_of_one_server_does_not_count_for_another() {
     drop(three);
     let to_two = Proxy::new(addresses[1].parse().unwrap()).address.to_string();
     let three = server(data.path(), &addresses[2]).advertise(&to_two).start(Words::default()).unwrap();
-    wait_until("the address is known", || one.status().addresses.values().any(|address| *address == to_two));
+    wait_until("the address is known", || {
+        one.server_status().addresses.values().any(|address| *address == to_two)
+    });
     drop(three);
-    let refusal = one.remove("n2").wait(PATIENCE).unwrap_err().to_string();
+    let refusal = one.admin().remove("n2").wait(PATIENCE).unwrap_err().to_string();
     assert!(refusal.contains("start n3"), "{refusal}");
 }

@@ -14,7 +14,7 @@ fn learner(data: &Path, address: &str, member: &str) -> Server<Words> {
     server(data, address).join(member).learner().start(Words::default()).unwrap().with_timeout(PATIENCE)
 }
 
-fn refusal(mut operation: quorate::client::Operation) -> String {
+fn refusal(mut operation: quorate::admin::Operation) -> String {
     operation.wait(PATIENCE).unwrap_err().to_string()
 }
 
@@ -38,21 +38,26 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
         let core = group.status().expect("it has a replica").core;
         assert_eq!(core.membership.learners, [core.id]);
     }
-    assert_eq!((replica.report().role, voter.report().learners), ("learner".to_owned(), vec![2]));
-    assert!(refusal(voter.transfer(&second)).contains("read replica"));
-    assert!(refusal(later.move_replica(&first, &second)).contains("read replica"));
-    assert!(refusal(voter.demote(&first)).contains("last voter"));
-    assert!(refusal(voter.remove(&first)).contains("last member"));
-    voter.balance_leaders().wait(PATIENCE).unwrap();
+    assert_eq!(
+        (replica.server_status().main.role, voter.server_status().read_replicas),
+        (quorate::admin::ReplicaRole::Learner, vec![NodeId(2)])
+    );
+    assert!(refusal(voter.admin().group("main").transfer(&second)).contains("read replica"));
+    assert!(
+        refusal(voter.admin().group(later.name()).replica(&first).move_to(&second)).contains("read replica")
+    );
+    assert!(refusal(voter.admin().demote(&first)).contains("last voter"));
+    assert!(refusal(voter.admin().remove(&first)).contains("last member"));
+    voter.admin().balance_leaders().wait(PATIENCE).unwrap();
 
     drop((groups, replica));
     assert_eq!((voter.call(add("a")).unwrap(), earlier.call(add("a")).unwrap()), (2, 2));
-    voter.backup(data.path().join("backup")).wait(PATIENCE).unwrap();
-    assert!(refusal(voter.promote(&second)).contains("n2 does not answer"));
+    voter.admin().backup(data.path().join("backup")).wait(PATIENCE).unwrap();
+    assert!(refusal(voter.admin().promote(&second)).contains("n2 does not answer"));
 
     let replica = server(data.path(), &second).start(Words::default()).unwrap().with_timeout(PATIENCE);
     assert_eq!((count(&replica, Consistency::Linearizable), voters(&replica)), (2, 1));
-    voter.remove(&second).wait(PATIENCE).unwrap();
+    voter.admin().remove(&second).wait(PATIENCE).unwrap();
     assert!(matches!(replica.wait(), StopReason::Removed));
 }
 
@@ -110,14 +115,15 @@ fn the_leader_is_demoted_and_promoted_again_with_its_groups() {
     assert_ne!(leader(&servers), old);
     assert_eq!(count(&one[old], Consistency::Linearizable), 1);
     for name in ["all", "one"] {
-        let members = admin.group(name).unwrap().members;
-        assert!(members.iter().any(|member| member.address == addresses[old] && member.role == "learner"));
+        let members = admin.group(name).status().unwrap().members;
+        assert!(members.iter().any(|member| member.id == servers[old].server_status().id
+            && member.role == quorate::admin::ReplicaRole::Learner));
     }
 
-    servers[old].promote(&addresses[old]).wait(PATIENCE).unwrap();
+    servers[old].admin().promote(&addresses[old]).wait(PATIENCE).unwrap();
     servers[last].stop().unwrap();
     assert_eq!(servers[next].call(add("a")).unwrap(), 1, "the promoted server is needed for this");
-    assert!(refusal(servers[next].demote(&addresses[old])).contains("would stop"));
+    assert!(refusal(servers[next].admin().demote(&addresses[old])).contains("would stop"));
 }
 
 #[test]
@@ -129,7 +135,7 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
     let voter = server(data.path(), first).start(Words::default()).unwrap().with_timeout(PATIENCE);
     let wait_for = |node| {
         wait_until("the new server has taken the place", || {
-            voter.report().learners == [node] && voter.addresses().len() == 2
+            voter.server_status().read_replicas == [NodeId(node)] && voter.addresses().len() == 2
         });
         assert_eq!(voters(&voter), 1);
     };
@@ -142,7 +148,7 @@ fn the_successor_of_a_read_replica_is_one_too_and_recovery_does_not_count_it() {
     wait_for(3);
 
     let replica = learner(data.path(), third, first);
-    voter.replace("n3", third).wait(PATIENCE).unwrap();
+    voter.admin().replace("n3", third).wait(PATIENCE).unwrap();
     wait_for(4);
 
     replica.call(add("a")).unwrap();

@@ -67,7 +67,7 @@ fn reads_wait_for_one_of_sixteen_threads_and_take_their_views_only_then() {
     };
     let mut reads: Vec<_> = (0..40).map(read).collect();
     (0..16).for_each(|_| has_begun.recv_timeout(PATIENCE).unwrap());
-    wait_until("all reads have reached the state", || server.status().waiting_queries == 0);
+    wait_until("all reads have reached the state", || server.status().unwrap().waiting_queries == 0);
     assert_eq!(server.call(add("word")), Ok(2));
     assert!(has_begun.is_empty());
     drop(end);
