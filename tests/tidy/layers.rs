@@ -30,8 +30,8 @@ const LAYERS: [(&str, &str); 5] = [
     ("transport", "heartbeat memory role tcp"),
     (
         "transport::tcp",
-        "deadline sockets statistics threads hello security options error handshake frame peer snapshot dial client \
-         state outbound inbound sender metrics",
+        "deadline statistics connect_error hello sockets threads security options error frame channel peer snapshot dial \
+         client state handshake outbound inbound sender metrics",
     ),
 ];
 

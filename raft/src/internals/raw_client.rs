@@ -1,9 +1,6 @@
 //! A client that authenticates like any other, and then sends arbitrary bytes. Tests use it to attack a server.
 
-use std::{
-    io::{self, Write as _},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 
@@ -13,15 +10,15 @@ use crate::{
     runtime::Consistency,
     sessions::SessionCommand,
     transport::tcp::{
-        Reading, Role, TcpOptions, Writing, connect_to_server,
+        ReadHalf, Role, TcpOptions, WriteHalf, connect_to_server,
         frame::{self, FrameReader, Kind},
     },
 };
 
 /// One connection to a server.
 pub struct RawClient {
-    frames: FrameReader<Reading>,
-    writing: Writing,
+    frames: FrameReader<ReadHalf>,
+    writing: WriteHalf,
 }
 
 /// What a server has done with a request.
@@ -69,9 +66,7 @@ impl RawClient {
     /// # Errors
     /// Fails if the connection is broken.
     pub fn send(&mut self, id: u64, request: &[u8]) -> io::Result<()> {
-        let mut frame = BytesMut::new();
-        frame::put(&mut frame, Kind::Request, &[&id.to_be_bytes(), request].concat());
-        self.send_unframed(&frame)
+        self.writing.send_frame(Kind::Request, &[&id.to_be_bytes(), request].concat())
     }
 
     /// Sends the same request `count` times. `command` is an encoded command of the user's state.
@@ -112,8 +107,7 @@ impl RawClient {
     /// # Errors
     /// Fails if the connection is broken.
     pub fn send_unframed(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.writing.write_all(bytes)?;
-        self.writing.flush()
+        self.writing.send(bytes)
     }
 
     /// Waits for the next response, and returns it with the id of its request.

@@ -3,7 +3,7 @@
 use std::{
     io::{self, ErrorKind, Read as _, Write as _},
     mem,
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -55,7 +55,7 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// The connection of one client.
 pub(super) struct Connection {
     socket: Socket,
-    codec: Box<dyn Codec>,
+    codec: Arc<dyn Codec>,
     /// The role that the client has proved.
     pub(super) role: Role,
     /// Whether there may be something to read.
@@ -64,8 +64,6 @@ pub(super) struct Connection {
     is_ending: bool,
     /// Whether all bytes of the client were read. The connection is closed after the last response.
     has_ended: bool,
-    /// Bytes that have arrived but are not decrypted yet.
-    raw_input: Vec<u8>,
     /// Requests that have arrived. The last one may be incomplete.
     input: Vec<u8>,
     /// The charge for the first request in `input`, and since when that has been incomplete.
@@ -118,16 +116,15 @@ pub(super) enum Next {
 
 impl Connection {
     pub(super) fn new(connection: ClientConnection, requests: Requests) -> Self {
-        let ClientConnection { socket, codec, role } = connection;
+        let ClientConnection { socket, codec, input } = connection;
         Self {
             socket,
+            role: codec.role(),
             codec,
-            role,
             is_readable: true,
             is_ending: false,
             has_ended: false,
-            raw_input: Vec::new(),
-            input: Vec::new(),
+            input,
             admitted: None,
             is_throttled: false,
             requests,
@@ -289,7 +286,7 @@ impl Connection {
             taken += length;
         }
         self.input.drain(..taken);
-        let has_rest = !self.input.is_empty() || !self.raw_input.is_empty();
+        let has_rest = !self.input.is_empty() || self.codec.has_incomplete_record();
         self.is_incomplete = has_rest && self.may_read();
         if taken > 0 {
             self.input
@@ -339,8 +336,7 @@ impl Connection {
                     // connection.
                     self.is_readable = read == buffer.len() || self.is_ending;
                     (self.has_received, self.last_used) = (true, Instant::now());
-                    self.raw_input.extend_from_slice(&buffer[..read]);
-                    self.codec.open(&mut self.raw_input, &mut self.input)?;
+                    self.codec.open(&buffer[..read], &mut self.input)?;
                     return Ok(true);
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
@@ -357,7 +353,7 @@ impl Connection {
             self.codec.seal(&rest.split_to(rest.len().min(PIECE_BYTES)), &mut self.output)?;
         }
         while self.sent < self.output.len() {
-            match self.socket.write(&self.output[self.sent..]) {
+            match (&*self.socket).write(&self.output[self.sent..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(sent) => {
                     self.sent += sent;

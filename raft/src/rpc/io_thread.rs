@@ -162,7 +162,7 @@ impl IoThread {
         for client in accepted {
             if self.connections.len() >= self.max_connections
                 && !self.close_most_idle()
-                && !self.displace(client.role)
+                && !self.displace(client.codec.role())
             {
                 self.warn_of_lost_client(
                     &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",

@@ -17,7 +17,7 @@ use crate::{
     env::sync::Mutex,
     transport::{
         TcpOptions,
-        tcp::{DialError, HandshakeError, ServerConnection, connect_to_server},
+        tcp::{ConnectError, ServerConnection, connect_to_server},
     },
 };
 
@@ -63,7 +63,7 @@ impl ClusterPin {
         address: &str,
         tcp: &TcpOptions,
         timeout: Duration,
-    ) -> Result<(ServerConnection, u64), DialError> {
+    ) -> Result<(ServerConnection, u64), ConnectError> {
         if self.learns_id {
             // Unlike a server, a client has no thread that watches the files of its credentials.
             tcp.reload_credentials();
@@ -81,7 +81,7 @@ impl ClusterPin {
                 if let Some(expected) = expected {
                     // No cluster has the id 0, but in a handshake it stands for any cluster.
                     if !self.follows_successors || expected == 0 {
-                        return Err(HandshakeError::OtherCluster { expected, found }.into());
+                        return Err(ConnectError::OtherCluster { expected, found });
                     }
                     self.generation.fetch_add(1, Ordering::Release);
                 }

@@ -1,25 +1,25 @@
 //! Reads a [download](crate::rpc) from a server. It has a connection of its own, so a slow reader delays no other request.
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, Read},
     sync::Arc,
 };
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 
 use crate::{
     protocol::{self, Request, Response},
     runtime::RefusalReason,
     transport::tcp::{
-        Reading, ServerConnection, Socket,
-        frame::{self, FrameReader, Kind},
+        ReadHalf, ServerConnection, Socket,
+        frame::{FrameReader, Kind},
     },
 };
 
 /// Data that a server sends in chunks. Dropping this cancels the download.
 pub(crate) struct Download {
     address: String,
-    frames: FrameReader<Reading>,
+    frames: FrameReader<ReadHalf>,
     /// The pool has a weak reference, with which it interrupts a read.
     pub(super) socket: Arc<Socket>,
     chunk: Bytes,
@@ -30,10 +30,7 @@ impl Download {
     /// Sends the request that begins the download. If the server refuses it, the first read fails.
     pub(super) fn begin(address: &str, connection: ServerConnection, request: &Request) -> io::Result<Self> {
         let ServerConnection { reading, mut writing, socket, max_request_bytes, .. } = connection;
-        let mut frame = BytesMut::new();
-        frame::put(&mut frame, Kind::Request, &protocol::encode(0, request));
-        writing.write_all(&frame)?;
-        writing.flush()?;
+        writing.send_frame(Kind::Request, &protocol::encode(0, request))?;
         let (frames, socket) = (FrameReader::new(reading, max_request_bytes), Arc::new(socket));
         Ok(Self { address: address.to_owned(), frames, socket, chunk: Bytes::new(), is_complete: false })
     }

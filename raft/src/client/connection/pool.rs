@@ -30,7 +30,7 @@ use crate::{
     task::timeout,
     transport::{
         TcpOptions,
-        tcp::{DialError, HandshakeError, Role, ServerConnection, Socket},
+        tcp::{ConnectError, Role, ServerConnection, Socket},
     },
     typed::CallError,
 };
@@ -84,14 +84,14 @@ struct ConnectionState {
     /// Requests that wait for a stream.
     queue: Vec<Outgoing>,
     /// Why the last attempt to connect has failed.
-    error: Option<Arc<DialError>>,
+    error: Option<Arc<ConnectError>>,
 }
 
 /// Why a server has not answered a request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     #[error("{0}")]
-    Unreachable(Arc<DialError>),
+    Unreachable(Arc<ConnectError>),
     /// The server may have executed the request.
     #[error("it has not answered")]
     NoResponse,
@@ -297,15 +297,15 @@ impl Connection {
         }
         let connection = Arc::clone(self);
         if let Err(error) = thread::spawn("quorate-client", move || connection.run()) {
-            self.fail(Some(DialError::Unanswered(error)));
+            self.fail(Some(ConnectError::unanswered(&error)));
         }
     }
 
     /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
-    fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), DialError> {
+    fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), ConnectError> {
         let (connection, generation) = self.dialer.pin.connect(&self.address, &self.dialer.tcp, timeout)?;
         match self.node.filter(|node| *node != connection.node) {
-            Some(expected) => Err(HandshakeError::OtherNode { found: connection.node, expected }.into()),
+            Some(expected) => Err(ConnectError::other_node(connection.node, expected)),
             None => Ok((connection, generation)),
         }
     }
@@ -351,9 +351,9 @@ impl Connection {
     }
 
     /// Refuses the requests that have waited for an attempt to connect.
-    fn fail(&self, error: Option<DialError>) {
+    fn fail(&self, error: Option<ConnectError>) {
         let reason = match error {
-            Some(DialError::Handshake(HandshakeError::OtherCluster { expected, found })) => {
+            Some(ConnectError::OtherCluster { expected, found }) => {
                 CallError::OtherCluster { expected, found, was_sent: false }
             }
             _ => CallError::unreachable(),

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    io::Write as _,
     mem,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -27,7 +26,7 @@ use crate::{
     runtime::{Consistency, RefusalReason},
     task::wake_after,
     transport::tcp::{
-        Reading, ServerConnection, Socket, Writing,
+        ReadHalf, ServerConnection, Socket, WriteHalf,
         frame::{self, FrameReader, Kind},
     },
     typed::CallError,
@@ -84,7 +83,7 @@ pub(super) struct Stream {
     /// The generation of the server's cluster.
     generation: u64,
     socket: Socket,
-    writing: Mutex<Writing>,
+    writing: Mutex<WriteHalf>,
     requests: Mutex<Requests>,
     /// Wakes the writer thread, which is started when it is first needed.
     writer: OnceLock<Sender<()>>,
@@ -146,7 +145,7 @@ impl Stream {
         connection: ServerConnection,
         pin: Arc<ClusterPin>,
         generation: u64,
-    ) -> (Arc<Self>, Reading) {
+    ) -> (Arc<Self>, ReadHalf) {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
         // No timeout is necessary, because the stream checks whether the server is alive.
         let _limit = socket.set_read_timeout(None);
@@ -227,7 +226,7 @@ impl Stream {
             self.start_silence_timer();
         }
         let mut writing = self.writing.lock();
-        if writing.write_all(&bytes).and_then(|()| writing.flush()).is_err() {
+        if writing.send(&bytes).is_err() {
             self.close();
         }
         drop(writing);
@@ -237,7 +236,7 @@ impl Stream {
     }
 
     /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
-    pub(super) fn receive(&self, reading: Reading, on_members: impl Fn(Vec<String>)) {
+    pub(super) fn receive(&self, reading: ReadHalf, on_members: impl Fn(Vec<String>)) {
         let (mut frames, mut partial) = (FrameReader::new(reading, self.max_request_bytes), Replies::new());
         // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()

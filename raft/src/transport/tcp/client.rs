@@ -1,21 +1,22 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
-//! Clients connect to the same port as the nodes, and prove their [`Role`] with a secret or a certificate. The
+//! Clients connect to the same port as the nodes, and prove their [`Role`](super::Role) with a secret or a certificate. The
 //! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking
 //! socket, so that one thread can serve many clients.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use super::{
-    deadline::Deadline,
-    dial::{DialError, reach},
-    handshake::{Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations, secure_outbound},
-    hello::{error::HandshakeError, identity::Identity},
+    channel::{Channel, ReadHalf, WriteHalf},
+    connect_error::ConnectError,
+    dial::connect_tcp,
+    hello::{ACCEPTED, CLIENT, Hello, Identity},
     options::TcpOptions,
-    security::{Channel, Codec, Reading, Writing},
+    security::Codec,
     sockets::Socket,
+    statistics::ConnectionRefusal,
 };
-use crate::{consensus::NodeId, transport::Role};
+use crate::consensus::NodeId;
 
 /// Serves clients.
 pub(crate) trait ClientAcceptor: Send + Sync {
@@ -31,26 +32,24 @@ pub(crate) trait ClientAcceptor: Send + Sync {
 pub(crate) struct ClientConnection {
     /// The socket, which is non-blocking.
     pub(crate) socket: Socket,
-    pub(crate) codec: Box<dyn Codec>,
-    /// The role that the caller has proved.
-    pub(crate) role: Role,
+    pub(crate) codec: Arc<dyn Codec>,
+    /// The decrypted data that has arrived together with the hello.
+    pub(crate) input: Vec<u8>,
 }
 
 impl ClientConnection {
-    pub(super) fn new(channel: Box<dyn Channel>) -> io::Result<Self> {
-        let role = channel.role();
-        let (socket, codec) = channel.into_codec();
+    pub(super) fn new(socket: Socket, channel: Channel) -> io::Result<Self> {
         socket.set_read_timeout(None)?;
         socket.set_write_timeout(None)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { socket, codec, role })
+        Ok(Self { socket, codec: channel.codec, input: channel.reading.buffer().to_vec() })
     }
 }
 
 /// A connection that this process has made to a server as a client.
 pub(crate) struct ServerConnection {
-    pub(crate) reading: Reading,
-    pub(crate) writing: Writing,
+    pub(crate) reading: ReadHalf,
+    pub(crate) writing: WriteHalf,
     /// The socket, with which another thread can close the connection.
     pub(crate) socket: Socket,
     /// The maximum size of a request that the server accepts.
@@ -70,34 +69,38 @@ pub(crate) fn connect_to_server(
     options: &TcpOptions,
     timeout: Duration,
     expected: Option<u64>,
-) -> Result<ServerConnection, DialError> {
-    let socket = Socket::new(reach(address, options.setup_timeout(), || false)?);
-    socket.set_nodelay(true).map_err(HandshakeError::from)?;
-    let deadline = Deadline::after(options.setup_timeout());
-    let mut channel = secure_outbound(options, socket.clone(), 0, NodeId(0), deadline)?;
-    let nobody = Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 };
-    let handshake = Handshake {
-        own: nobody,
-        boot_id: 0,
-        incarnations: &Incarnations::open(None).map_err(io::Error::other).map_err(HandshakeError::from)?,
-        duplicates: &DuplicateDetector::new(options.overrides.max_backoff),
-        removed: &Default::default(),
-        predecessors: &Default::default(),
-        knows_predecessors: false,
-        accepts_clients: false,
-        max_message_bytes: u32::try_from(options.max_message_bytes).unwrap_or(u32::MAX),
+) -> Result<ServerConnection, ConnectError> {
+    let socket = connect_tcp(address, options.setup_timeout(), || false)?;
+    let mut channel = Channel::initiate(options, socket.clone(), 0, NodeId(0))?;
+    let hello = Hello {
+        code: CLIENT,
+        own: Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 },
+        other: NodeId(0),
+        max_message_bytes: options.max_message_bytes,
         idle: options.timeout,
-        deadline,
+        boot_id: 0,
     };
-    let (limits, Identity { cluster, node, .. }) = handshake.connect_as_client(&mut *channel)?;
-    let cluster = Some(cluster).filter(|cluster| *cluster != 0);
-    let (reading, writing) = channel.split(timeout).map_err(HandshakeError::from)?;
-    Ok(ServerConnection {
-        reading,
-        writing,
-        socket,
-        max_request_bytes: limits.max_message_bytes,
-        cluster,
-        node,
-    })
+    channel.writing.send(&hello.to_bytes())?;
+    let Hello { code, own: server, max_message_bytes, .. } = Hello::read(&mut channel.reading)?;
+    if code != ACCEPTED {
+        return Err(explain_refusal(code, hello.own.cluster, server.cluster));
+    }
+    let (reading, writing) = channel.split(timeout)?;
+    let (cluster, node) = (Some(server.cluster).filter(|cluster| *cluster != 0), server.node);
+    Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
+}
+
+/// Returns the error for a client that has `expected` a cluster, and was refused by a server of the cluster `found`.
+fn explain_refusal(code: u8, expected: u64, found: u64) -> ConnectError {
+    let reason = ConnectionRefusal::of(code);
+    if reason == ConnectionRefusal::Cluster {
+        ConnectError::OtherCluster { expected, found }
+    } else if reason == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
+        reason.error(format!(
+            "it belongs to cluster {found:016x}, and does not know yet whether that is a successor of this program's \
+             cluster {expected:016x}"
+        ))
+    } else {
+        ConnectError::refused_by_peer(code)
+    }
 }

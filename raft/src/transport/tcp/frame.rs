@@ -3,7 +3,7 @@
 //! A frame consists of a checksum, a length, a kind, and a body. `docs/wire-format.md` specifies them. The checksum
 //! covers everything after it, so that data which was changed on the network is not taken for a message.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufRead};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
@@ -11,8 +11,8 @@ use crc32fast::Hasher;
 /// The size of the header before a frame's body.
 pub(crate) const HEADER_LENGTH: usize = 9;
 const CHECKSUM_LENGTH: usize = 4;
-/// The size of the read buffer.
-const BUFFER_BYTES: usize = 64 << 10;
+/// How much memory is allocated for a body before it arrives.
+const FIRST_ALLOCATION_BYTES: usize = 64 << 10;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -108,39 +108,27 @@ quorate_consensus::debug_as_display!(FrameError);
 
 /// Reads frames from a connection.
 pub(crate) struct FrameReader<R> {
-    reader: BufReader<R>,
+    reader: R,
     max_bytes: usize,
 }
 
-impl<R: Read> FrameReader<R> {
+impl<R: BufRead> FrameReader<R> {
     /// Creates a reader that accepts frames with a body of at most `max_bytes`.
     pub(crate) fn new(reader: R, max_bytes: usize) -> Self {
-        let buffer_bytes = BUFFER_BYTES.min(max_bytes.saturating_add(HEADER_LENGTH));
-        Self { reader: BufReader::with_capacity(buffer_bytes, reader), max_bytes }
+        Self { reader, max_bytes }
     }
 
     /// Returns the connection from which the frames are read.
     pub(super) fn connection(&mut self) -> &mut R {
-        self.reader.get_mut()
+        &mut self.reader
     }
 
     /// Waits for the next frame.
     pub(crate) fn read_next(&mut self) -> Result<Frame, FrameError> {
         let mut header = [0; HEADER_LENGTH];
         self.reader.read_exact(&mut header)?;
-        let [a, b, c, d, lengths @ .., kind] = header;
-        let bytes = usize::try_from(u32::from_be_bytes(lengths)).unwrap_or(usize::MAX);
-        if bytes > self.max_bytes {
-            return Err(FrameError::TooLarge { bytes, max: self.max_bytes });
-        }
-        let body = self.body(bytes)?;
-        let mut hasher = Hasher::new();
-        hasher.update(&header[CHECKSUM_LENGTH..]);
-        hasher.update(&body);
-        if hasher.finalize() != u32::from_be_bytes([a, b, c, d]) {
-            return Err(FrameError::Damaged);
-        }
-        let kind = Kind::of(kind).ok_or(FrameError::UnknownKind(kind))?;
+        let body = self.body(body_length(&header, self.max_bytes)?)?;
+        let kind = check(&header, &body)?;
         // Each body has its own allocation of the right size. So a small entry that stays in memory does not keep a
         // large buffer alive.
         Ok(Frame { kind, body: Bytes::from(body) })
@@ -150,15 +138,39 @@ impl<R: Read> FrameReader<R> {
     fn body(&mut self, bytes: usize) -> io::Result<Vec<u8>> {
         let mut body = Vec::new();
         while body.len() < bytes {
-            let step = (bytes - body.len()).min(body.len().max(BUFFER_BYTES));
-            body.reserve_exact(step);
-            let came = self.reader.by_ref().take(step as u64).read_to_end(&mut body)?;
-            if came < step {
+            let missing = bytes - body.len();
+            if body.len() == body.capacity() {
+                body.reserve_exact(missing.min(body.len().max(FIRST_ALLOCATION_BYTES)));
+            }
+            let arrived = self.reader.fill_buf()?;
+            if arrived.is_empty() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            let count = arrived.len().min(missing).min(body.capacity() - body.len());
+            body.extend_from_slice(&arrived[..count]);
+            self.reader.consume(count);
         }
         Ok(body)
     }
+}
+
+/// Returns the length of the body that follows `header`, unless it is above `max`.
+fn body_length(header: &[u8; HEADER_LENGTH], max: usize) -> Result<usize, FrameError> {
+    let [_, _, _, _, length @ .., _] = *header;
+    let bytes = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+    if bytes > max { Err(FrameError::TooLarge { bytes, max }) } else { Ok(bytes) }
+}
+
+/// Verifies the checksum of a frame, and returns its kind.
+fn check(header: &[u8; HEADER_LENGTH], body: &[u8]) -> Result<Kind, FrameError> {
+    let mut hasher = Hasher::new();
+    hasher.update(&header[CHECKSUM_LENGTH..]);
+    hasher.update(body);
+    if hasher.finalize().to_be_bytes() != header[..CHECKSUM_LENGTH] {
+        return Err(FrameError::Damaged);
+    }
+    let [.., kind] = *header;
+    Kind::of(kind).ok_or(FrameError::UnknownKind(kind))
 }
 
 /// The kind and the body of a frame, and the size of the whole frame.
@@ -166,27 +178,15 @@ type First<'a> = (Kind, &'a [u8], usize);
 
 /// Returns the size of the first frame in `bytes`, or `None` if its header is not complete yet.
 pub(crate) fn size_of_first(bytes: &[u8], max_bytes: usize) -> Result<Option<usize>, FrameError> {
-    let Some(&[_, _, _, _, lengths @ .., _]) = bytes.first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
-    let length = usize::try_from(u32::from_be_bytes(lengths)).unwrap_or(usize::MAX);
-    if length > max_bytes {
-        return Err(FrameError::TooLarge { bytes: length, max: max_bytes });
-    }
-    Ok(Some(HEADER_LENGTH + length))
+    let Some(header) = bytes.first_chunk() else { return Ok(None) };
+    Ok(Some(HEADER_LENGTH + body_length(header, max_bytes)?))
 }
 
 /// Returns the first frame in `bytes`, or `None` if it is not complete yet.
 pub(crate) fn first_of(bytes: &[u8], max_bytes: usize) -> Result<Option<First<'_>>, FrameError> {
-    let frame = size_of_first(bytes, max_bytes)?.and_then(|size| bytes.get(..size));
-    let Some((&[a, b, c, d, .., kind], body)) = frame.and_then(<[u8]>::split_first_chunk::<HEADER_LENGTH>)
-    else {
-        return Ok(None);
-    };
-    let length = body.len();
-    if crc32fast::hash(&bytes[CHECKSUM_LENGTH..HEADER_LENGTH + length]) != u32::from_be_bytes([a, b, c, d]) {
-        return Err(FrameError::Damaged);
-    }
-    let kind = Kind::of(kind).ok_or(FrameError::UnknownKind(kind))?;
-    Ok(Some((kind, body, HEADER_LENGTH + length)))
+    let Some((header, rest)) = bytes.split_first_chunk() else { return Ok(None) };
+    let Some(body) = rest.get(..body_length(header, max_bytes)?) else { return Ok(None) };
+    Ok(Some((check(header, body)?, body, HEADER_LENGTH + body.len())))
 }
 
 /// Starts a frame at the end of `buffer`, and returns its position. The caller then appends the body.
@@ -305,19 +305,8 @@ mod tests {
 
     #[test]
     fn memory_grows_with_what_has_come() {
-        let announced = 1 << 30;
-        let mut reader = FrameReader::new(&[0; 1000][..], announced);
-        let mut largest = 0;
-        // This reader records the largest size that it is asked for, which is the size of the allocated memory.
-        struct Asked<'a>(&'a mut usize);
-        impl Read for Asked<'_> {
-            fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-                *self.0 = buffer.len().max(*self.0);
-                Ok(0)
-            }
-        }
-        assert!(reader.body(announced).is_err());
-        assert!(FrameReader::new(Asked(&mut largest), announced).body(announced).is_err());
-        assert!(largest <= BUFFER_BYTES, "{largest}");
+        // An allocation of the announced size would panic.
+        let announced = usize::MAX;
+        assert!(FrameReader::new(&[0; 200_000][..], announced).body(announced).is_err());
     }
 }

@@ -17,7 +17,7 @@
 //! - The length of a frame is checked before memory is allocated for it, and a checksum protects its contents. An
 //!   unknown caller can use one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
 //! - The node's event loop writes messages directly if the connection accepts them without blocking. Otherwise, a
-//!   thread for each peer writes them. With TLS, and on systems other than Linux, this thread writes all messages.
+//!   thread for each peer writes them. On systems other than Linux, this thread writes all messages.
 //! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be reached,
 //!   its queue is emptied after each attempt to connect.
 //! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer is
@@ -113,7 +113,9 @@
 //! # }
 //! ```
 
+mod channel;
 mod client;
+mod connect_error;
 mod deadline;
 mod dial;
 mod error;
@@ -148,24 +150,24 @@ use slog::{Logger, info, o, warn};
 #[cfg(feature = "tls")]
 pub use self::security::tls::{Tls, TlsError};
 pub(crate) use self::{
+    channel::{ReadHalf, WriteHalf},
     client::{ClientAcceptor, ClientConnection, ServerConnection, connect_to_server},
-    dial::DialError,
-    hello::error::HandshakeError,
-    security::{Codec, Reading, Writing},
+    connect_error::ConnectError,
+    security::Codec,
     sockets::Socket,
 };
 use self::{
     deadline::Deadline,
-    handshake::{duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
+    peer::message::Queued,
     snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
-    state::{Shared, connections::IncomingConnections, inboxes::Inboxes},
+    state::{Shared, duplicate_nodes::DuplicateDetector, inboxes::Inboxes, incarnations::Incarnations},
     statistics::Counters,
     threads::Threads,
 };
 pub use self::{
     error::TcpError,
-    hello::identity::Identity,
+    hello::Identity,
     metrics::TcpMetrics,
     options::{TcpOptions, TcpOptionsError},
     security::secret::{Secret, SecretError},
@@ -287,8 +289,8 @@ impl TcpTransport {
             former_peers: RwLock::default(),
             predecessors: RwLock::default(),
             claimed_by: AtomicU64::new(0),
-            unauthenticated: Sockets::default(),
-            incoming: IncomingConnections::default(),
+            unauthenticated: Sockets::new(),
+            incoming: Sockets::new(),
             spools,
             partial_snapshots: PartialSnapshots::default(),
             counters: Counters::default(),
@@ -340,7 +342,9 @@ impl TcpTransport {
     /// one that its certificate names. With a secret, it does not, because everybody who knows the secret can use the
     /// id of any node. In that case, change the secret.
     pub fn refuse_peer(&self, node: NodeId) {
-        self.running.0.refuse_peer(node);
+        // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
+        self.running.0.removed.write().insert(node);
+        self.remove_peer(node);
     }
 
     /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of that cluster
@@ -367,7 +371,6 @@ impl TcpTransport {
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
         self.attach_group(GroupId::DEFAULT, self.running.0.identity.node, inbox);
-        self.running.0.record_attached();
     }
 
     /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.
@@ -490,6 +493,10 @@ impl HeartbeatTransport for TcpTransport {
     }
 
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
-        self.running.0.send_server_heartbeat(to, &heartbeat);
+        // Without a connection, the heartbeat is dropped, and the receiver will notice that one is missing.
+        if let Some(peer) = self.running.0.peer(to).filter(|peer| peer.is_connected()) {
+            self.running.0.report_lost(peer.enqueue(Queued::heartbeat(&heartbeat)));
+            peer.send_queued();
+        }
     }
 }

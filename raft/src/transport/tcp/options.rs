@@ -153,15 +153,6 @@ impl TcpOptions {
         self
     }
 
-    /// Returns whether nodes have to prove that they belong to the cluster.
-    pub(super) const fn is_protected(&self) -> bool {
-        #[cfg(feature = "tls")]
-        if self.tls.is_some() {
-            return true;
-        }
-        self.secret.is_some()
-    }
-
     /// Reads the files of the secret or the certificates again.
     pub(crate) fn reload_credentials(&self) {
         // The status keeps the error.

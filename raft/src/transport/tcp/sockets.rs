@@ -12,7 +12,14 @@ use std::{
     },
 };
 
-use crate::env::{net::TcpStream, sync::Mutex};
+use super::{
+    deadline::Deadline,
+    hello::{Caller, Purpose},
+};
+use crate::{
+    consensus::NodeId,
+    env::{net::TcpStream, sync::Mutex},
+};
 
 /// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need one for
 /// each clone, so that unknown callers could use up the descriptors of the process sooner.
@@ -38,6 +45,10 @@ impl Socket {
     pub(crate) fn shut(&self) {
         // This fails if the other side has already closed the connection, which is fine.
         let _was_open = self.shutdown(Shutdown::Both);
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// Returns a reference that does not keep the socket open.
@@ -73,25 +84,55 @@ impl Deref for Socket {
 
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        (&*self).read(buffer)
-    }
-}
-
-impl Read for &Socket {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = (&self.0.stream).read(buffer)?;
         self.0.received_bytes.fetch_add(read as u64, Ordering::Relaxed);
         Ok(read)
     }
 }
 
-impl Write for Socket {
-    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        (&self.0.stream).write(buffer)
+/// A socket whose reads and writes fail after a deadline. Without one, the timeouts of the socket apply.
+#[derive(Clone)]
+pub(crate) struct SocketWithDeadline {
+    pub(super) socket: Socket,
+    pub(super) deadline: Option<Deadline>,
+}
+
+impl SocketWithDeadline {
+    /// Writes all of `slices`, with as few system calls as possible.
+    pub(super) fn write_slices(&mut self, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        // This skips empty slices. Writing only those would return 0, which looks like a closed connection.
+        IoSlice::advance_slices(&mut slices, 0);
+        while slices.len() > 1 {
+            match self.for_writing()?.write_vectored(slices) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => IoSlice::advance_slices(&mut slices, written),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        slices.first().map_or(Ok(()), |last| self.write_all(last))
     }
 
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        (&self.0.stream).write_vectored(slices)
+    fn for_writing(&self) -> io::Result<&TcpStream> {
+        if let Some(deadline) = self.deadline {
+            self.socket.set_write_timeout(Some(deadline.remaining().ok_or(io::ErrorKind::TimedOut)?))?;
+        }
+        Ok(&self.socket)
+    }
+}
+
+impl Read for SocketWithDeadline {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(deadline) = self.deadline {
+            self.socket.set_read_timeout(Some(deadline.remaining().ok_or(io::ErrorKind::TimedOut)?))?;
+        }
+        self.socket.read(buffer)
+    }
+}
+
+impl Write for SocketWithDeadline {
+    fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
+        self.for_writing()?.write(buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -99,79 +140,45 @@ impl Write for Socket {
     }
 }
 
-/// A set of open sockets that can be closed together.
-#[derive(Clone, Default)]
-pub(super) struct Sockets(Arc<Mutex<OpenSockets>>);
+/// A set of open sockets that can be closed together. Each has a label, which says who is at its other end.
+pub(super) struct Sockets<L>(Arc<Mutex<OpenSockets<L>>>);
 
-#[derive(Default)]
-struct OpenSockets {
+struct OpenSockets<L> {
     /// The oldest comes first.
-    open: Vec<Entry>,
-    next: u64,
+    open: Vec<(Socket, L)>,
     is_closed: bool,
 }
 
-struct Entry {
-    number: u64,
+/// A socket in a set. Dropping it closes the socket and removes it from the set.
+pub(crate) struct OpenSocket<L> {
+    set: Arc<Mutex<OpenSockets<L>>>,
     socket: Socket,
-    /// The [source](source_of) of an incoming connection.
-    source: Option<IpAddr>,
 }
 
-/// Returns the address under which a caller is counted. An IPv6 host can choose any address in its /64 network.
-fn source_of(caller: IpAddr) -> IpAddr {
-    match caller.to_canonical() {
-        IpAddr::V4(address) => address.into(),
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+impl<L> Sockets<L> {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(OpenSockets { open: Vec::new(), is_closed: false })))
     }
-}
 
-/// A socket in the set. Dropping it closes the socket and removes it from the set.
-pub(crate) struct OpenSocket {
-    set: Sockets,
-    number: u64,
-}
-
-impl Sockets {
     /// Adds a socket.
     ///
     /// # Errors
     /// Returns an error if the set is closed.
-    pub(super) fn add(&self, socket: &Socket) -> io::Result<OpenSocket> {
-        self.add_from(socket, None)
+    pub(super) fn add(&self, socket: &Socket, label: L) -> io::Result<OpenSocket<L>> {
+        self.add_locked(&mut self.0.lock(), socket, label)
     }
 
-    /// Like [`add`](Self::add), with the address of the caller if the connection is an incoming one.
-    pub(super) fn add_from(&self, socket: &Socket, caller: Option<IpAddr>) -> io::Result<OpenSocket> {
-        let mut set = self.0.lock();
+    fn add_locked(&self, set: &mut OpenSockets<L>, socket: &Socket, label: L) -> io::Result<OpenSocket<L>> {
         if set.is_closed {
             return Err(io::Error::other("the transport has stopped"));
         }
-        let number = set.next;
-        set.next += 1;
-        set.open.push(Entry { number, socket: socket.clone(), source: caller.map(source_of) });
-        Ok(OpenSocket { set: self.clone(), number })
-    }
-
-    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So a source
-    /// that opens many connections displaces only its own. Returns the number of closed sockets.
-    pub(super) fn close_beyond(&self, max: usize) -> usize {
-        let mut set = self.0.lock();
-        let surplus = set.open.len().saturating_sub(max);
-        for _ in 0..surplus {
-            let mut counts = BTreeMap::<_, usize>::new();
-            set.open.iter().for_each(|entry| *counts.entry(entry.source).or_default() += 1);
-            let most = counts.values().max();
-            if let Some(oldest) = set.open.iter().position(|entry| counts.get(&entry.source) == most) {
-                set.open.remove(oldest).socket.shut();
-            }
-        }
-        surplus
+        set.open.push((socket.clone(), label));
+        Ok(OpenSocket { set: Arc::clone(&self.0), socket: socket.clone() })
     }
 
     /// Closes all sockets that are in the set now.
     pub(super) fn close_all(&self) {
-        self.0.lock().open.drain(..).for_each(|entry| entry.socket.shut());
+        self.0.lock().close_where(|_, _| true);
     }
 
     /// Closes all sockets, and accepts no more.
@@ -185,34 +192,92 @@ impl Sockets {
     }
 }
 
-impl OpenSocket {
+impl<L> OpenSockets<L> {
+    fn close_where(&mut self, matches: impl Fn(&Socket, &L) -> bool) {
+        for (socket, _) in self.open.extract_if(.., |(socket, label)| matches(socket, label)) {
+            socket.shut();
+        }
+    }
+}
+
+/// Incoming connections whose caller has not introduced itself yet. The label is their [source](source_of).
+impl Sockets<IpAddr> {
+    /// Like [`add`](Self::add), with the address of the caller.
+    pub(super) fn add_from(&self, socket: &Socket, caller: IpAddr) -> io::Result<OpenSocket<IpAddr>> {
+        self.add(socket, source_of(caller))
+    }
+
+    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So a source
+    /// that opens many connections displaces only its own. Returns the number of closed sockets.
+    pub(super) fn close_beyond(&self, max: usize) -> usize {
+        let mut set = self.0.lock();
+        let surplus = set.open.len().saturating_sub(max);
+        for _ in 0..surplus {
+            let mut counts = BTreeMap::<_, usize>::new();
+            set.open.iter().for_each(|(_, source)| *counts.entry(*source).or_default() += 1);
+            let most = counts.values().max();
+            if let Some(oldest) = set.open.iter().position(|(_, source)| counts.get(source) == most) {
+                set.open.remove(oldest).0.shut();
+            }
+        }
+        surplus
+    }
+}
+
+/// Returns the address under which a caller is counted. An IPv6 host can choose any address in its /64 network.
+fn source_of(caller: IpAddr) -> IpAddr {
+    match caller.to_canonical() {
+        IpAddr::V4(address) => address.into(),
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
+/// Incoming connections of nodes after the handshake, one for each node and purpose.
+impl Sockets<Caller> {
+    /// Adds a connection. Returns `None` if there are already `max` connections, or if the set is closed.
+    pub(super) fn admit(&self, socket: &Socket, caller: Caller, max: usize) -> Option<OpenSocket<Caller>> {
+        let mut set = self.0.lock();
+        // The node must have lost its older connection without this side noticing.
+        set.close_where(|_, older| older.node == caller.node && older.purpose == caller.purpose);
+        if set.open.len() >= max {
+            // A peer replaces the oldest unknown caller. Otherwise, many callers with invented ids could keep it out.
+            let oldest = set.open.iter().position(|(_, other)| caller.is_peer && !other.is_peer)?;
+            set.open.remove(oldest).0.shut();
+        }
+        self.add_locked(&mut set, socket, caller).ok()
+    }
+
+    /// Returns whether `node` has a connection for its messages.
+    pub(super) fn has_messages_from(&self, node: NodeId) -> bool {
+        self.0
+            .lock()
+            .open
+            .iter()
+            .any(|(_, caller)| caller.node == node && caller.purpose == Purpose::Messages)
+    }
+
+    /// Closes the connections of one node.
+    pub(super) fn close_of(&self, node: NodeId) {
+        self.0.lock().close_where(|_, caller| caller.node == node);
+    }
+}
+
+impl<L> OpenSocket<L> {
     /// Removes the socket from the set without closing it.
-    pub(super) fn release(self) {
-        self.set.0.lock().open.retain(|entry| entry.number != self.number);
+    pub(super) fn release(&self) {
+        self.set.lock().open.retain(|(socket, _)| !socket.is_same(&self.socket));
     }
 
     /// Closes the socket, but leaves it in the set.
     pub(super) fn shut(&self) {
-        let set = self.set.0.lock();
-        let own = set.open.iter().find(|entry| entry.number == self.number);
-        if let Some(entry) = own {
-            entry.socket.shut();
-        }
+        self.socket.shut();
     }
 }
 
-impl Drop for OpenSocket {
+impl<L> Drop for OpenSocket<L> {
     fn drop(&mut self) {
-        let mut set = self.set.0.lock();
-        if let Some(at) = set.open.iter().position(|entry| entry.number == self.number) {
-            set.open.remove(at).socket.shut();
-        }
+        self.set.lock().close_where(|socket, _| socket.is_same(&self.socket));
     }
-}
-
-/// Returns whether the error is a timeout. Operating systems report it with two different kinds.
-pub(super) fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger
     }
     let is_local = |address: &&SocketAddr| address.ip().to_canonical().is_loopback();
     let Some(exposed) = listen.iter().find(|address| !is_local(address)) else { return Ok(()) };
-    if options.is_protected() {
+    if options.credential_status().is_some() {
         return Ok(());
     }
     if !options.insecure {

@@ -76,14 +76,14 @@ fn take(shared: &Arc<Shared>, socket: TcpStream, caller: IpAddr) -> io::Result<(
     }
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
-    let unauthenticated = shared.unauthenticated.add_from(&socket, Some(caller))?;
+    let unauthenticated = shared.unauthenticated.add_from(&socket, caller)?;
     // Close an old connection instead of refusing the new one. A real caller has introduced itself by then, even if it
     // shares its address with a stranger.
     let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");
-    shared.threads.spawn(name, move || messages::run(&own, &socket, unauthenticated))
+    shared.threads.spawn(name, move || messages::run(&own, &socket, &unauthenticated))
 }
 
 /// Wakes the listening thread by connecting to it.

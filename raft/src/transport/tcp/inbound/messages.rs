@@ -2,13 +2,13 @@
 
 use std::{
     cell::OnceCell,
-    io::{self, Read, Write as _},
+    io::{self, BufRead, Read},
+    net::IpAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Buf;
-use bytes::BytesMut;
 use slog::debug;
 
 use super::snapshots;
@@ -18,92 +18,75 @@ use crate::{
     group::GroupId,
     health::event,
     transport::tcp::{
+        channel::{Channel, ReadHalf, WriteHalf},
         client::ClientConnection,
+        connect_error::ConnectError,
         deadline::Deadline,
         frame::{self, FrameError, FrameReader, Kind},
-        handshake::{Caller, secure_inbound},
-        hello::{Purpose, error::HandshakeError},
+        handshake,
+        hello::Purpose,
         peer::Peer,
-        security::{Reading, Writing},
         sockets::{OpenSocket, Socket},
         state::Shared,
-        statistics::add,
+        statistics::{ConnectionRefusal, add},
     },
     util::codec,
     wire::{self, WireError},
 };
 
 /// Performs the handshake with a caller, and then receives what it sends.
-pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, unauthenticated: OpenSocket) {
-    match accept(shared, socket) {
-        Ok(Some((caller, reading, writing))) => {
-            serve(shared, caller, socket, unauthenticated, reading, writing);
-        }
-        Ok(None) => unauthenticated.release(),
-        Err(error) => refuse(shared, socket, &error),
+pub(crate) fn run(shared: &Arc<Shared>, socket: &Socket, unauthenticated: &OpenSocket<IpAddr>) {
+    if let Err(error) = serve(shared, socket, unauthenticated) {
+        refuse(shared, socket, &error);
     }
-}
-
-/// Performs the handshake. Returns `None` for a client, which the acceptor serves from then on.
-fn accept(shared: &Shared, socket: &Socket) -> Result<Option<(Caller, Reading, Writing)>, HandshakeError> {
-    socket.set_nodelay(true)?;
-    let handshake = shared.handshake();
-    let mut channel = secure_inbound(&shared.options, socket.clone(), handshake.deadline)?;
-    let is_ours = |node| shared.peer(node).is_some();
-    let caller = handshake.answer(&mut *channel, is_ours)?;
-    if caller.purpose == Purpose::Client {
-        if let Some(client_acceptor) = shared.client_acceptor() {
-            client_acceptor.accept(ClientConnection::new(channel)?);
-        }
-        return Ok(None);
-    }
-    let (reading, writing) = channel.split(shared.options.timeout)?;
-    Ok(Some((caller, reading, writing)))
 }
 
 /// Records that a caller was refused.
-fn refuse(shared: &Shared, socket: &Socket, error: &HandshakeError) {
-    if let HandshakeError::DuplicateNode(node) = error {
-        // Also close the connection of the process that was accepted before the other one called.
-        shared.incoming.close_of(*node);
-    }
-    let count = shared.counters.refused.add(error.refusal().code(), 1);
+fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
+    let reason = error.refusal();
+    let count = shared.counters.refused.add(reason.code(), 1);
     if socket.received_bytes() == 0 {
         // Load balancers and port scanners connect without sending anything.
         return;
     }
-    if let HandshakeError::NotReady { cluster } = error {
+    if reason == ConnectionRefusal::NotReady {
         // Callers will try again, so this needs no warning.
-        return shared.record_claim(*cluster);
+        return;
     }
-    if let HandshakeError::Misdirected(_) = error {
+    if let ConnectError::Misdirected(_) = error {
         // This is normal while servers change their addresses. The caller reports it until it has found the right one, which
         // this node would not notice.
         return debug!(shared.logger, "refused a connection: {error}");
     }
     if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
-        let reason = error.refusal();
         event!(shared.conditions.after(reason.delay()), reason.name(), "refused a connection from {from}: {error}"; "times" => count);
     }
 }
 
+/// Returns an error only if the handshake fails.
 fn serve(
     shared: &Arc<Shared>,
-    caller: Caller,
     socket: &Socket,
-    unauthenticated: OpenSocket,
-    reading: Reading,
-    writing: Writing,
-) {
+    unauthenticated: &OpenSocket<IpAddr>,
+) -> Result<(), ConnectError> {
+    let mut channel = Channel::respond(&shared.options, socket.clone())?;
+    let Some(caller) = handshake::respond(shared, &mut channel)? else {
+        if let Some(client_acceptor) = shared.client_acceptor() {
+            client_acceptor.accept(ClientConnection::new(socket.clone(), channel)?);
+        }
+        unauthenticated.release();
+        return Ok(());
+    };
+    let (reading, writing) = channel.split(shared.options.timeout)?;
     let node = caller.node;
-    let (is_ours, max) = (shared.peer(node).is_some(), shared.options.max_connections);
-    let Some(entered) = shared.incoming.enter(caller, socket, is_ours, max) else {
-        return add(&shared.counters.connections_refused, 1);
+    let Some(entered) = shared.incoming.admit(socket, caller, shared.options.max_connections) else {
+        add(&shared.counters.connections_refused, 1);
+        return Ok(());
     };
     if shared.removed.read().contains(&node) {
         // `refuse_peer` was called for this node during the handshake.
-        return;
+        return Ok(());
     }
     unauthenticated.release();
     let receiver = Receiver { shared, node, peer: OnceCell::new() };
@@ -115,7 +98,6 @@ fn serve(
     let end = match caller.purpose {
         Purpose::Messages => receiver.messages(reading, writing),
         Purpose::Snapshot => snapshots::receive(&receiver, socket, reading, writing),
-        Purpose::Client => Ok(()),
     };
     receiver.record_end(caller.purpose, end);
     drop(entered);
@@ -124,13 +106,14 @@ fn serve(
         peer.has_disconnected.store(true, Ordering::SeqCst);
         peer.queue.hurry();
     }
+    Ok(())
 }
 
 /// Reads from a caller, and sends it an empty pong if bytes arrive for a while without a ping among them. On a slow
 /// link, pings wait behind large messages. The caller would close the connection, and such a message would never arrive.
 struct KeepAliveReader {
-    reading: Reading,
-    writing: Writing,
+    reading: ReadHalf,
+    writing: WriteHalf,
     interval: Duration,
     next_pong: Deadline,
 }
@@ -138,19 +121,29 @@ struct KeepAliveReader {
 impl KeepAliveReader {
     fn pong(&mut self, body: &[u8]) -> io::Result<()> {
         self.next_pong = Deadline::after(self.interval);
-        let mut pong = BytesMut::new();
-        frame::put(&mut pong, Kind::Pong, body);
-        self.writing.write_all(&pong)?;
-        self.writing.flush()
+        self.writing.send_frame(Kind::Pong, body)
+    }
+}
+
+impl BufRead for KeepAliveReader {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        // Read the clock only before a read from the socket, and not for each message.
+        if self.reading.buffer().is_empty() && self.next_pong.has_passed() {
+            self.pong(&[])?;
+        }
+        self.reading.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.reading.consume(count);
     }
 }
 
 impl Read for KeepAliveReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.next_pong.has_passed() {
-            self.pong(&[])?;
-        }
-        self.reading.read(buffer)
+        let count = self.fill_buf()?.read(buffer)?;
+        self.consume(count);
+        Ok(count)
     }
 }
 
@@ -200,7 +193,7 @@ impl Receiver<'_> {
     }
 
     /// Delivers messages to the node and answers pings, until the connection fails.
-    fn messages(&self, reading: Reading, writing: Writing) -> Result<(), ReceiveError> {
+    fn messages(&self, reading: ReadHalf, writing: WriteHalf) -> Result<(), ReceiveError> {
         let interval = self.shared.options.timeout / 2;
         let connection = KeepAliveReader { reading, writing, interval, next_pong: Deadline::after(interval) };
         let mut frames = FrameReader::new(connection, self.shared.options.max_message_bytes);

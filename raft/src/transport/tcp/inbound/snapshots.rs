@@ -4,9 +4,9 @@
 //! the size and the checksum of the data that it has. If the sender's data begins with the same bytes, it continues
 //! from there. Otherwise, it starts from the beginning.
 
-use std::io::{self, Write as _};
+use std::io;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Buf as _, Bytes};
 use slog::info;
 
 use super::messages::{ReceiveError, Receiver};
@@ -14,8 +14,8 @@ use crate::{
     consensus::{Envelope, Message},
     group::GroupId,
     transport::tcp::{
-        frame::{self, Frame, FrameError, FrameReader, Kind},
-        security::{Reading, Writing},
+        channel::{ReadHalf, WriteHalf},
+        frame::{Frame, FrameError, FrameReader, Kind},
         snapshot::{
             partial::{Origin, SnapshotTransfer},
             spool::Spool,
@@ -30,8 +30,8 @@ use crate::{
 pub(crate) fn receive(
     receiver: &Receiver<'_>,
     socket: &Socket,
-    reading: Reading,
-    writing: Writing,
+    reading: ReadHalf,
+    writing: WriteHalf,
 ) -> Result<(), ReceiveError> {
     let shared = receiver.shared;
     let frames = FrameReader::new(reading, shared.options.max_message_bytes);
@@ -61,14 +61,14 @@ pub(crate) fn receive(
     if let Some(peer) = receiver.peer() {
         add(&peer.counters.snapshots_received, 1);
     }
-    Ok(conversation.send(Kind::SnapshotReceived, &[])?)
+    Ok(conversation.writing.send_frame(Kind::SnapshotReceived, &[])?)
 }
 
 /// The receiver's side of the connection.
 struct SnapshotConnection<'a> {
     receiver: &'a Receiver<'a>,
-    frames: FrameReader<Reading>,
-    writing: Writing,
+    frames: FrameReader<ReadHalf>,
+    writing: WriteHalf,
 }
 
 impl SnapshotConnection<'_> {
@@ -102,7 +102,7 @@ impl SnapshotConnection<'_> {
         let shared = self.receiver.shared;
         let max = shared.options.max_snapshot_bytes;
         if size > max {
-            self.send(Kind::SnapshotRefused, &[])?;
+            self.writing.send_frame(Kind::SnapshotRefused, &[])?;
             return Err(ReceiveError::SnapshotTooLarge { bytes: size, max });
         }
         shared.spools.spool(size).map_err(ReceiveError::Spool)
@@ -143,13 +143,6 @@ impl SnapshotConnection<'_> {
     }
 
     fn acknowledge(&mut self, spool: &Spool) -> io::Result<()> {
-        self.send(Kind::SnapshotWanted, &spool.arrived().encode())
-    }
-
-    fn send(&mut self, kind: Kind, body: &[u8]) -> io::Result<()> {
-        let mut buffer = BytesMut::new();
-        frame::put(&mut buffer, kind, body);
-        self.writing.write_all(&buffer)?;
-        self.writing.flush()
+        self.writing.send_frame(Kind::SnapshotWanted, &spool.arrived().encode())
     }
 }

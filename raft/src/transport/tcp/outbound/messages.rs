@@ -16,13 +16,12 @@ use crate::{
     env::{Instant, thread},
     group::GroupId,
     transport::tcp::{
+        channel::ReadHalf,
         deadline::Deadline,
         frame::{FrameReader, Kind},
-        handshake::PeerLimits,
         hello::Purpose,
         outbound::{Connection, dial},
         peer::{Peer, queue::Woken, writer::PeerWriter},
-        security::Reading,
         state::Shared,
     },
     util::backoff::Backoff,
@@ -76,7 +75,7 @@ fn attempt(shared: &Arc<Shared>, peer: &Arc<Peer>, backoff: &mut Backoff) {
             }
         }
         Err(error) if !peer.is_closed() => {
-            peer.record_failure(error.refusal(), &error);
+            peer.record_failure(&error);
             peer.try_other_address();
             shared.report_if_down(peer);
         }
@@ -117,7 +116,7 @@ impl Link {
         let name = self.shared.thread_name(&format!("ear-{}", self.peer.id));
         let end = match thread::spawn(name, receive).map(thread::JoinGuard::new) {
             Ok(_reader) => {
-                let end = self.write_loop(limits);
+                let end = self.write_loop(limits.idle);
                 open.shut();
                 end
             }
@@ -129,8 +128,8 @@ impl Link {
     }
 
     /// Writes messages, and sends three pings within the `timeout` of either side.
-    fn write_loop(&self, limits: PeerLimits) -> io::Error {
-        let ping_interval = self.shared.options.timeout.min(limits.idle) / 3;
+    fn write_loop(&self, peer_timeout: Duration) -> io::Error {
+        let ping_interval = self.shared.options.timeout.min(peer_timeout) / 3;
         let mut next_ping = Deadline::after(Duration::ZERO);
         loop {
             let is_time = next_ping.has_passed();
@@ -158,7 +157,7 @@ impl Link {
     }
 
     /// Reads answers until the connection ends.
-    fn receive(&self, reading: Reading) {
+    fn receive(&self, reading: ReadHalf) {
         let mut frames = FrameReader::new(reading, PONG_BYTES);
         loop {
             match frames.read_next() {

@@ -3,18 +3,18 @@
 pub(crate) mod messages;
 pub(crate) mod snapshots;
 
-use slog::info;
 use std::{io, sync::Arc};
 
-use slog::warn;
+use slog::{info, warn};
 
 use super::{
-    dial::{DialError, reach},
-    handshake::{PeerLimits, secure_outbound},
-    hello::{Purpose, error::HandshakeError},
+    channel::{Channel, ReadHalf, WriteHalf},
+    connect_error::ConnectError,
+    dial::connect_tcp,
+    handshake,
+    hello::{Hello, Purpose},
     peer::Peer,
-    security::{Reading, Writing},
-    sockets::{OpenSocket, Socket},
+    sockets::OpenSocket,
     state::Shared,
 };
 use crate::consensus::NodeId;
@@ -25,30 +25,27 @@ const MAX_LEARNED_PEERS: usize = 32;
 
 /// A connection to a peer whose handshake was successful.
 pub(super) struct Connection {
-    pub(super) reading: Reading,
-    pub(super) writing: Writing,
-    pub(super) limits: PeerLimits,
+    pub(super) reading: ReadHalf,
+    pub(super) writing: WriteHalf,
+    /// The hello of the peer, which contains its limits.
+    pub(super) limits: Hello,
     /// Dropping it closes the connection.
-    pub(super) open: OpenSocket,
+    pub(super) open: OpenSocket<()>,
 }
 
 /// Connects to `peer`. The address is resolved each time.
-pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Connection, DialError> {
+pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Connection, ConnectError> {
     let is_stopping = || shared.threads.are_stopping();
     let (socket, open) = loop {
         let address = peer.address();
-        let socket = Socket::new(reach(&address, shared.options.setup_timeout(), is_stopping)?);
-        if let Some(open) = peer.add_socket(&socket, &address).map_err(HandshakeError::from)? {
+        let socket = connect_tcp(&address, shared.options.setup_timeout(), is_stopping)?;
+        if let Some(open) = peer.add_socket(&socket, &address)? {
             break (socket, open);
         }
     };
-    // The sender already combines messages, so the delay of Nagle's algorithm would only cost time.
-    socket.set_nodelay(true).map_err(HandshakeError::from)?;
-    let handshake = shared.handshake();
-    let (cluster, deadline) = (shared.identity.cluster, handshake.deadline);
-    let mut channel = secure_outbound(&shared.options, socket, cluster, peer.id, deadline)?;
-    let limits = handshake.call(&mut *channel, peer.id, purpose)?;
-    let (reading, writing) = channel.split(shared.options.timeout).map_err(HandshakeError::from)?;
+    let mut channel = Channel::initiate(&shared.options, socket, shared.identity.cluster, peer.id)?;
+    let limits = handshake::initiate(shared, &mut channel, peer.id, purpose)?;
+    let (reading, writing) = channel.split(shared.options.timeout)?;
     Ok(Connection { reading, writing, limits, open })
 }
 

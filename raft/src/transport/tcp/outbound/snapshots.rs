@@ -7,7 +7,7 @@
 
 use std::{
     collections::VecDeque,
-    io::{self, Write as _},
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -28,13 +28,13 @@ use crate::{
     },
     health::event,
     transport::tcp::{
+        channel::{ReadHalf, WriteHalf},
+        connect_error::ConnectError,
         deadline::Deadline,
-        dial::DialError,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
         hello::Purpose,
         outbound::{Connection, dial},
         peer::{Peer, message::GroupMessage, write_buffer::TooLarge},
-        security::{Reading, Writing},
         snapshot::{flow_control::FlowControl, prefix::Prefix, source::Source},
         state::Shared,
         statistics::add,
@@ -93,7 +93,7 @@ enum SendError {
     #[error("it cannot be read: {0}; check this node's disk")]
     Unreadable(io::Error),
     #[error("cannot connect: {0}")]
-    Dial(#[from] DialError),
+    Dial(#[from] ConnectError),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -179,17 +179,11 @@ fn skip(source: &mut Source, held: Prefix) -> io::Result<()> {
 /// The sending direction of the connection. A disk or a state machine may need long to produce the next piece. A second
 /// thread sends pings meanwhile, so that the receiver does not time out.
 struct Output {
-    writing: Mutex<Writing>,
+    writing: Mutex<WriteHalf>,
     is_reading_source: AtomicBool,
 }
 
 impl Output {
-    fn write(&self, frames: &[u8]) -> io::Result<()> {
-        let mut writing = self.writing.lock();
-        writing.write_all(frames)?;
-        writing.flush()
-    }
-
     /// Calls `read`, which reads the snapshot's data.
     fn while_reading<T>(&self, read: impl FnOnce() -> io::Result<T>) -> Result<T, SendError> {
         self.is_reading_source.store(true, Ordering::Relaxed);
@@ -200,9 +194,8 @@ impl Output {
 
     /// Sends a ping if the snapshot's data are being read. Returns whether it has done so.
     fn ping_if_reading(&self) -> bool {
-        let mut ping = BytesMut::new();
-        frame::put(&mut ping, Kind::Ping, &[0; 8]);
-        self.is_reading_source.load(Ordering::Relaxed) && self.write(&ping).is_ok()
+        self.is_reading_source.load(Ordering::Relaxed)
+            && self.writing.lock().send_frame(Kind::Ping, &[0; 8]).is_ok()
     }
 }
 
@@ -212,7 +205,7 @@ struct Stream<'a> {
     peer: &'a Peer,
     message: &'a GroupMessage,
     output: &'a Output,
-    answers: FrameReader<Reading>,
+    answers: FrameReader<ReadHalf>,
     buffer: BytesMut,
     next_report: Deadline,
     /// The maximum size of a piece that the peer accepts.
@@ -289,7 +282,7 @@ impl Stream<'_> {
 
     fn send(&mut self, start: usize, kind: Kind) -> io::Result<()> {
         frame::end(&mut self.buffer, start, kind, None);
-        self.output.write(&self.buffer)?;
+        self.output.writing.lock().send(&self.buffer)?;
         add(&self.peer.counters.bytes_sent, self.buffer.len());
         self.buffer.clear();
         Ok(())

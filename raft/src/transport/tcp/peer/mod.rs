@@ -16,9 +16,10 @@ use std::{
 use slog::{Logger, debug, info, o};
 
 use super::{
+    connect_error::ConnectError,
     options::TcpOptions,
     sockets::{OpenSocket, Socket, Sockets},
-    statistics::{ConnectionRefusal, Dropped, PeerCounters, add},
+    statistics::{Dropped, PeerCounters, add},
 };
 use crate::{
     consensus::NodeId,
@@ -41,7 +42,7 @@ pub(crate) struct Peer {
     pub(super) writer: Mutex<Option<PeerWriter>>,
     pub(super) snapshot: SnapshotSlot,
     /// The open connections to the peer.
-    pub(super) sockets: Sockets,
+    pub(super) sockets: Sockets<()>,
     /// Whether a connection from the peer has ended since it was last reported as down.
     pub(super) has_disconnected: AtomicBool,
     pub(super) counters: PeerCounters,
@@ -91,7 +92,7 @@ impl Peer {
             queue: Queue::new(QUEUE_MESSAGES_MAX, options.max_queue_bytes),
             writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
-            sockets: Sockets::default(),
+            sockets: Sockets::new(),
             has_disconnected: AtomicBool::new(false),
             counters: PeerCounters::default(),
             conditions: conditions.about(id).with_logger(logger.clone()),
@@ -135,8 +136,8 @@ impl Peer {
     ///
     /// # Errors
     /// Returns an error if the peer is closed.
-    pub(super) fn add_socket(&self, socket: &Socket, address: &str) -> io::Result<Option<OpenSocket>> {
-        let open = self.sockets.add(socket)?;
+    pub(super) fn add_socket(&self, socket: &Socket, address: &str) -> io::Result<Option<OpenSocket<()>>> {
+        let open = self.sockets.add(socket, ())?;
         let is_current = self.addresses.lock().current() == address;
         Ok(is_current.then_some(open))
     }
@@ -175,7 +176,8 @@ impl Peer {
     }
 
     /// Records a failed attempt to connect.
-    pub(super) fn record_failure(&self, reason: ConnectionRefusal, error: &dyn std::error::Error) {
+    pub(super) fn record_failure(&self, error: &ConnectError) {
+        let reason = error.refusal();
         add(&self.counters.failed_attempts, 1);
         self.counters.refused.add(reason.code(), 1);
 

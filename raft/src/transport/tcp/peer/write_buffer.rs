@@ -1,16 +1,13 @@
 //! Collects many messages for a single write.
 
-use std::io::{self, IoSlice, Write};
+use std::io::IoSlice;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{encoded_entries::EncodedEntries, message::GroupMessage};
 use crate::{
     consensus::{Entries, Envelope, Message},
-    transport::tcp::{
-        frame::{self, HEADER_LENGTH, Kind},
-        security::Outgoing,
-    },
+    transport::tcp::frame::{self, HEADER_LENGTH, Kind},
     wire,
 };
 
@@ -23,8 +20,6 @@ pub(crate) struct FrameBuffer {
     buffer: BytesMut,
     /// The shared entries, each with the number of bytes in the buffer that come before them.
     shared: Vec<(usize, Bytes)>,
-    /// The number of bytes that were already written.
-    written: usize,
 }
 
 /// A message that is larger than the peer accepts.
@@ -75,28 +70,13 @@ impl FrameBuffer {
         frame::put(&mut self.buffer, kind, body);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.buffer.is_empty()
+    /// Returns the size of all frames.
+    pub(crate) fn size(&self) -> usize {
+        self.buffer.len() + self.shared.iter().map(|(_, run)| run.len()).sum::<usize>()
     }
 
-    /// Writes the remaining bytes, which leaves the buffer empty. Returns the number of bytes written.
-    pub(crate) fn write_to(&mut self, writer: &mut impl Write) -> io::Result<usize> {
-        let (written, result) = self.write_with(|slices| writer.write_vectored(slices));
-        result?;
-        writer.flush()?;
-        Ok(written)
-    }
-
-    /// Writes as many bytes as possible without blocking. Returns their number, and the result of the last write. The
-    /// buffer is empty if everything was written.
-    pub(crate) fn try_write(&mut self, writer: &mut dyn Outgoing) -> (usize, io::Result<()>) {
-        self.write_with(|slices| writer.try_write(slices))
-    }
-
-    fn write_with(
-        &mut self,
-        mut write: impl FnMut(&[IoSlice<'_>]) -> io::Result<usize>,
-    ) -> (usize, io::Result<()>) {
+    /// Passes all frames to `write`, and leaves the buffer empty.
+    pub(crate) fn drain<T>(&mut self, write: impl FnOnce(&mut [IoSlice<'_>]) -> T) -> T {
         let mut slices = Vec::with_capacity(2 * self.shared.len() + 1);
         let mut from = 0;
         for (to, run) in &self.shared {
@@ -105,25 +85,10 @@ impl FrameBuffer {
             from = *to;
         }
         slices.push(IoSlice::new(&self.buffer[from..]));
-        let before = self.written;
-        let mut rest = &mut slices[..];
-        // This also skips empty slices. Writing only those would return 0, which looks like a closed connection.
-        IoSlice::advance_slices(&mut rest, before);
-        while !rest.is_empty() {
-            match write(rest) {
-                Ok(0) => return (self.written - before, Err(io::ErrorKind::WriteZero.into())),
-                Ok(written) => {
-                    self.written += written;
-                    IoSlice::advance_slices(&mut rest, written);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return (self.written - before, Err(error)),
-            }
-        }
-        let written = std::mem::take(&mut self.written) - before;
+        let result = write(&mut slices);
         self.buffer.clear();
         self.shared.clear();
-        (written, Ok(()))
+        result
     }
 }
 
@@ -131,69 +96,20 @@ impl FrameBuffer {
 mod tests {
     use super::*;
 
-    /// A writer that accepts a limited number of bytes at a time, and nothing every other time.
-    struct Slow {
-        bytes_at_once: usize,
-        is_full: bool,
-        taken: Vec<u8>,
-    }
-
-    impl Write for Slow {
-        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-            self.taken.extend_from_slice(buffer);
-            Ok(buffer.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    impl Outgoing for Slow {
-        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-            self.is_full = !self.is_full;
-            if self.is_full {
-                return Err(io::ErrorKind::WouldBlock.into());
-            }
-            let bytes = slices.iter().flat_map(|slice| slice.iter()).take(self.bytes_at_once);
-            let before = self.taken.len();
-            self.taken.extend(bytes);
-            Ok(self.taken.len() - before)
-        }
-    }
-
-    fn frames() -> FrameBuffer {
-        let mut frames = FrameBuffer::default();
+    #[test]
+    fn shared_entries_are_written_between_the_frames() {
+        let (mut frames, mut expected) = (FrameBuffer::default(), BytesMut::new());
         for run in [&b"a run"[..], b"", b"another"] {
             frames.frame(Kind::Ping, b"question");
             frames.shared.push((frames.buffer.len(), Bytes::from_static(run)));
+            frame::put(&mut expected, Kind::Ping, b"question");
+            expected.put_slice(run);
         }
         frames.frame(Kind::Pong, b"answer");
-        frames
-    }
-
-    #[test]
-    fn what_is_written_in_parts_is_the_same_as_in_one_piece() {
-        let mut whole = Vec::new();
-        let length = frames().write_to(&mut whole).unwrap();
-        assert_eq!(length, whole.len());
-        for bytes_at_once in 1..=length {
-            for parts in 0..=length / bytes_at_once + 1 {
-                let (mut frames, mut written) = (frames(), 0);
-                let mut slow = Slow { bytes_at_once, is_full: false, taken: Vec::new() };
-                for _ in 0..parts {
-                    let (more, end) = frames.try_write(&mut slow);
-                    written += more;
-                    assert_eq!(end.is_ok(), frames.is_empty());
-                }
-                // The rest is written by the thread that may wait.
-                written += frames.write_to(&mut slow).unwrap();
-                assert_eq!(
-                    (slow.taken == whole, written),
-                    (true, length),
-                    "{parts} of {bytes_at_once} bytes"
-                );
-            }
-        }
+        frame::put(&mut expected, Kind::Pong, b"answer");
+        assert_eq!(frames.size(), expected.len());
+        let written: Vec<u8> =
+            frames.drain(|slices| slices.iter().flat_map(|slice| slice.to_vec()).collect());
+        assert_eq!((written, frames.size()), (expected.to_vec(), 0));
     }
 }

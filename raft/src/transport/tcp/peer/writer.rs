@@ -14,8 +14,8 @@ use super::{
 use crate::{
     health::event,
     transport::tcp::{
+        channel::WriteHalf,
         frame::Kind,
-        security::Writing,
         statistics::{Dropped, add},
     },
 };
@@ -28,7 +28,7 @@ const MAX_TRY_WRITE_BYTES: usize = 64 << 10;
 
 /// The sending direction of a connection to a peer, with its buffers.
 pub(crate) struct PeerWriter {
-    writing: Writing,
+    writing: WriteHalf,
     /// The messages that are being encoded. The vector is empty between calls, and kept to avoid allocations.
     taken: Vec<Queued>,
     /// The encoded messages that are not written yet.
@@ -37,7 +37,7 @@ pub(crate) struct PeerWriter {
 }
 
 impl PeerWriter {
-    pub(crate) fn new(writing: Writing, max_message_bytes: usize) -> Self {
+    pub(crate) fn new(writing: WriteHalf, max_message_bytes: usize) -> Self {
         Self { writing, taken: Vec::new(), frames: FrameBuffer::default(), max_message_bytes }
     }
 
@@ -49,28 +49,31 @@ impl PeerWriter {
     /// Writes the waiting messages, up to about [`MAX_BATCH_BYTES`]. Blocks until the connection accepts them.
     pub(crate) fn write(&mut self, peer: &Peer) -> io::Result<()> {
         self.encode(peer, MAX_BATCH_BYTES);
-        add(&peer.counters.bytes_sent, self.frames.write_to(&mut self.writing)?);
-        Ok(())
+        self.write_frames(peer)
     }
 
     /// Writes a ping.
     pub(crate) fn ask(&mut self, peer: &Peer, question: [u8; 8]) -> io::Result<()> {
         self.frames.frame(Kind::Ping, &question);
-        add(&peer.counters.bytes_sent, self.frames.write_to(&mut self.writing)?);
-        Ok(())
+        self.write_frames(peer)
+    }
+
+    fn write_frames(&mut self, peer: &Peer) -> io::Result<()> {
+        add(&peer.counters.bytes_sent, self.frames.size());
+        self.frames.drain(|slices| self.writing.send_vectored(slices))
     }
 
     /// Writes the waiting messages as far as possible without blocking. Returns whether everything was written. If not,
     /// the peer's thread has to continue, and to handle the error if the connection has failed.
     pub(crate) fn try_write(&mut self, peer: &Peer) -> bool {
         let (_, bytes) = peer.queue.length();
-        if !self.writing.can_try_write() || !self.frames.is_empty() || bytes > MAX_TRY_WRITE_BYTES {
+        if !self.writing.can_try_send() || bytes > MAX_TRY_WRITE_BYTES {
             return false;
         }
         self.encode(peer, MAX_TRY_WRITE_BYTES);
-        let (written, _) = self.frames.try_write(&mut *self.writing);
-        add(&peer.counters.bytes_sent, written);
-        self.frames.is_empty() && self.writing.can_try_write()
+        add(&peer.counters.bytes_sent, self.frames.size());
+        self.frames.drain(|slices| self.writing.try_send(slices));
+        self.writing.can_try_send()
     }
 
     fn encode(&mut self, peer: &Peer, max_bytes: usize) {
@@ -103,10 +106,7 @@ fn record_too_large(peer: &Peer, message: &GroupMessage, error: &TooLarge) {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        io::{IoSlice, Write},
-        time::Duration,
-    };
+    use std::time::Duration;
 
     use slog::{Discard, Logger, o};
 
@@ -115,40 +115,22 @@ mod tests {
         TcpOptions,
         consensus::{Envelope, Message, NodeId, Term},
         group::GroupId,
-        transport::tcp::{deadline::Deadline, peer::queue::Woken, security::Outgoing},
+        health::Conditions,
+        transport::tcp::{
+            channel::{ReadHalf, tests::direction},
+            deadline::Deadline,
+            frame::FrameReader,
+            peer::queue::Woken,
+        },
     };
 
-    /// A connection that accepts a limited number of bytes.
-    struct Narrow(usize);
-
-    impl Write for Narrow {
-        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-            Ok(buffer.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            Ok(())
-        }
-    }
-
-    impl Outgoing for Narrow {
-        fn can_try_write(&self) -> bool {
-            true
-        }
-
-        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-            let taken = slices.iter().map(|slice| slice.len()).sum::<usize>().min(self.0);
-            self.0 -= taken;
-            if taken == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(taken) }
-        }
-    }
-
-    fn peer(room: usize) -> Peer {
-        let logger = Logger::root(Discard, o!());
-        let peer =
-            Peer::new(NodeId(2), String::new(), &TcpOptions::default(), &health::Conditions::new(logger));
-        *peer.writer.lock() = Some(PeerWriter::new(Box::new(Narrow(room)), 1 << 20));
-        peer
+    /// Returns a connected peer, and the other end of its connection.
+    fn peer() -> (Peer, ReadHalf) {
+        let (options, logger) = (TcpOptions::default(), Logger::root(Discard, o!()));
+        let peer = Peer::new(NodeId(2), String::new(), &options, &Conditions::new(logger));
+        let (writing, reading) = direction(&options);
+        *peer.writer.lock() = Some(PeerWriter::new(writing, 1 << 20));
+        (peer, reading)
     }
 
     fn enqueue(peer: &Peer) {
@@ -164,61 +146,31 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn what_is_not_taken_at_once_is_handed_over() {
-        for (room, expected) in [(1 << 20, false), (10, true), (0, true)] {
-            let peer = peer(room);
-            enqueue(&peer);
+        let ((peer, reading), mut sent) = (peer(), 0);
+        // Nobody reads yet, so the socket fills up.
+        while peer.writer.lock().as_ref().unwrap().writing.can_try_send() {
+            assert!(!is_delegated(&peer));
+            (0..500).for_each(|_| enqueue(&peer));
             peer.send_queued();
-            assert_eq!(is_delegated(&peer), expected, "there is room for {room}");
-            assert_eq!(peer.queue.length().0, 0, "it was taken");
-            let mut writer = peer.writer.lock().take().unwrap();
-            writer.write(&peer).unwrap();
-            assert!(writer.frames.is_empty());
+            assert_eq!(peer.queue.length().0, 0, "they were taken");
+            sent += 500;
         }
-    }
-
-    /// A connection that accepts all bytes but has to send them later, like an encrypted one whose socket is full.
-    struct Holding {
-        holds: bool,
-    }
-
-    impl Write for Holding {
-        fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-            Ok(buffer.len())
-        }
-
-        fn flush(&mut self) -> io::Result<()> {
-            self.holds = false;
-            Ok(())
-        }
-    }
-
-    impl Outgoing for Holding {
-        fn can_try_write(&self) -> bool {
-            !self.holds
-        }
-
-        fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-            self.holds = true;
-            Ok(slices.iter().map(|slice| slice.len()).sum())
-        }
-    }
-
-    #[test]
-    fn what_was_taken_and_is_not_sent_yet_is_handed_over() {
-        let peer = peer(0);
-        *peer.writer.lock() = Some(PeerWriter::new(Box::new(Holding { holds: false }), 1 << 20));
-        enqueue(&peer);
-        peer.send_queued();
         assert!(is_delegated(&peer));
-        let mut writer = peer.writer.lock().take().unwrap();
-        writer.write(&peer).unwrap();
-        assert!(writer.writing.can_try_write(), "the rest was sent");
+        let (mut writer, mut frames) = (peer.writer.lock().take().unwrap(), FrameReader::new(reading, 100));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                (0..sent).for_each(|_| assert_eq!(frames.read_next().unwrap().kind, Kind::Message));
+            });
+            writer.write(&peer).unwrap();
+        });
+        assert!(writer.writing.can_try_send(), "the rest was sent");
     }
 
     #[test]
     fn what_is_sent_while_somebody_writes_or_nobody_is_connected_is_handed_over() {
-        let peer = peer(1 << 20);
+        let (peer, _reading) = peer();
         let mut writer = peer.writer.lock();
         enqueue(&peer);
         peer.send_queued();

@@ -1,11 +1,12 @@
 //! The state that all threads of a transport share.
 
-pub(crate) mod connections;
+pub(crate) mod duplicate_nodes;
 pub(crate) mod inboxes;
+pub(crate) mod incarnations;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -17,9 +18,7 @@ use slog::Logger;
 
 use super::{
     client::ClientAcceptor,
-    deadline::Deadline,
-    handshake::{Handshake, duplicate_nodes::DuplicateDetector, incarnations::Incarnations},
-    hello::identity::Identity,
+    hello::{Caller, Identity},
     options::TcpOptions,
     peer::{
         Peer,
@@ -38,8 +37,9 @@ use crate::{
     transport::heartbeat::{HeartbeatInbox, ServerHeartbeat},
     util::backoff::Backoff,
 };
-use connections::IncomingConnections;
+use duplicate_nodes::DuplicateDetector;
 use inboxes::Inboxes;
+use incarnations::Incarnations;
 
 /// The state that all threads of a transport share.
 pub(crate) struct Shared {
@@ -64,9 +64,9 @@ pub(crate) struct Shared {
     /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
     pub(super) claimed_by: AtomicU64,
     /// Connections whose caller has not introduced itself yet.
-    pub(super) unauthenticated: Sockets,
+    pub(super) unauthenticated: Sockets<IpAddr>,
     /// Connections from peers.
-    pub(super) incoming: IncomingConnections,
+    pub(super) incoming: Sockets<Caller>,
     /// Stores arriving snapshots.
     pub(super) spools: Spools,
     /// The partly received snapshots.
@@ -101,15 +101,6 @@ impl Shared {
         }
     }
 
-    /// Sends a server heartbeat to another server if there is a connection. Otherwise the server heartbeat is dropped,
-    /// and the receiver will notice that one is missing.
-    pub(super) fn send_server_heartbeat(&self, to: NodeId, heartbeat: &ServerHeartbeat) {
-        if let Some(peer) = self.peer(to).filter(|peer| peer.is_connected()) {
-            self.report_lost(peer.enqueue(Queued::heartbeat(heartbeat)));
-            peer.send_queued();
-        }
-    }
-
     /// Records that a message was dropped because no node is attached.
     fn record_unattached(&self, group: GroupId, from: NodeId) {
         let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
@@ -121,17 +112,6 @@ impl Shared {
                 "from" => %from, "dropped" => count);
         }
     }
-
-    /// Records that a node of `cluster` has called this server, which belongs to no cluster. `cluster` is 0 if the
-    /// caller was not a node.
-    pub(super) fn record_claim(&self, cluster: u64) {
-        if cluster != 0 {
-            self.claimed_by.store(cluster, Ordering::Relaxed);
-        }
-    }
-
-    /// Ends the warnings about missing nodes, because a node was attached.
-    pub(super) fn record_attached(&self) {}
 
     /// Records that a message was dropped because the address of its receiver is not known.
     pub(super) fn record_unaddressed(&self, node: NodeId) {
@@ -181,26 +161,6 @@ impl Shared {
         self.peers.read().get(&node).cloned()
     }
 
-    /// Returns the data that this node needs for a handshake.
-    pub(super) fn handshake(&self) -> Handshake<'_> {
-        let client_acceptor = self.client_acceptor();
-        Handshake {
-            own: self.identity,
-            boot_id: self.boot_id,
-            incarnations: &self.incarnations,
-            duplicates: &self.duplicates,
-            removed: &self.removed,
-            predecessors: &self.predecessors,
-            knows_predecessors: client_acceptor
-                .as_ref()
-                .is_some_and(|client_acceptor| client_acceptor.knows_predecessors()),
-            accepts_clients: client_acceptor.is_some(),
-            max_message_bytes: u32::try_from(self.options.max_message_bytes).unwrap_or(u32::MAX),
-            idle: self.options.timeout,
-            deadline: Deadline::after(self.options.setup_timeout()),
-        }
-    }
-
     /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not
     /// wait in step.
     pub(super) fn backoff(&self, what: u64) -> Backoff {
@@ -222,12 +182,5 @@ impl Shared {
         }
         self.former_peers.write().insert(node);
         self.incoming.close_of(node);
-    }
-
-    /// Removes a peer like [`remove_peer`](Self::remove_peer), and refuses its connections from now on.
-    pub(super) fn refuse_peer(&self, node: NodeId) {
-        // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
-        self.removed.write().insert(node);
-        self.remove_peer(node);
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use crate::{
     consensus::NodeId,
     env::{file_system, fs, sync::Mutex},
-    transport::tcp::{error::TcpError, hello::error::HandshakeError},
+    transport::tcp::{connect_error::ConnectError, error::TcpError, statistics::ConnectionRefusal},
     util::atomic_file,
 };
 
@@ -41,13 +41,16 @@ impl Incarnations {
 
     /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation is
     /// stored.
-    pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_ours: bool) -> Result<(), HandshakeError> {
+    pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_peer: bool) -> Result<(), ConnectError> {
         let mut known = self.known.lock();
         match known.get(&node) {
             Some(before) if *before == incarnation => Ok(()),
-            Some(before) => Err(HandshakeError::Incarnation { node, theirs: incarnation, known: *before }),
+            Some(before) => Err(ConnectionRefusal::Incarnation.error(format!(
+                "{node} has lost its data: its incarnation is {incarnation:016x}, but was {before:016x} before. Remove \
+                 it from the cluster, and add it under a new id"
+            ))),
             // Do not store unknown callers, because they could claim any number of ids.
-            None if !is_ours => Ok(()),
+            None if !is_peer => Ok(()),
             None => {
                 known.insert(node, incarnation);
                 let written = self.file.as_ref().map_or(Ok(()), |path| {
@@ -57,7 +60,9 @@ impl Incarnations {
                 // either.
                 written.map_err(|source| {
                     known.remove(&node);
-                    HandshakeError::IncarnationNotSaved { node, source }
+                    ConnectionRefusal::IncarnationNotSaved.error(format!(
+                        "the incarnation of {node} cannot be stored: {source}; check the disk of this node"
+                    ))
                 })
             }
         }
@@ -119,10 +124,7 @@ mod tests {
         let incarnations = Incarnations::open(None).unwrap();
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
-        assert!(matches!(
-            incarnations.check(NODE, 8, true),
-            Err(HandshakeError::Incarnation { known: 7, .. })
-        ));
+        assert!(incarnations.check(NODE, 8, true).unwrap_err().to_string().contains("was 0000000000000007"));
         assert!(incarnations.check(NODE, 7, true).is_ok(), "whoever lies changes nothing");
     }
 
@@ -142,7 +144,7 @@ mod tests {
         assert!(before.check(NodeId(u64::MAX), u64::MAX, true).is_ok());
         let after = Incarnations::open(file).unwrap();
         assert_eq!(*after.known.lock(), BTreeMap::from([(NODE, 7), (NodeId(u64::MAX), u64::MAX)]));
-        assert!(matches!(after.check(NODE, 8, true), Err(HandshakeError::Incarnation { known: 7, .. })));
+        assert!(after.check(NODE, 8, true).unwrap_err().to_string().contains("was 0000000000000007"));
         fs::remove_dir_all(directory).unwrap();
     }
 
@@ -151,10 +153,8 @@ mod tests {
         let directory = directory("lost");
         let incarnations = Incarnations::open(Some(directory.join("no/such/folder"))).unwrap();
         for _ in 0..2 {
-            assert!(matches!(
-                incarnations.check(NODE, 7, true),
-                Err(HandshakeError::IncarnationNotSaved { .. })
-            ));
+            let error = incarnations.check(NODE, 7, true).unwrap_err();
+            assert_eq!(error.refusal(), ConnectionRefusal::IncarnationNotSaved);
         }
         fs::remove_dir_all(directory).unwrap();
     }

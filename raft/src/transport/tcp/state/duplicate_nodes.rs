@@ -7,7 +7,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{consensus::NodeId, env::sync::Mutex, transport::tcp::deadline::Deadline};
+use crate::{
+    consensus::NodeId,
+    env::sync::Mutex,
+    transport::tcp::{connect_error::ConnectError, deadline::Deadline, statistics::ConnectionRefusal},
+};
 
 /// How often an earlier process must have returned. A single return may be a delayed hello from before a restart.
 const RETURNS: u32 = 3;
@@ -35,9 +39,15 @@ impl DuplicateDetector {
         Self { peers: Mutex::default(), memory }
     }
 
-    /// Records a hello of a process of `node`. Returns whether another process of that node is running too.
-    pub(crate) fn is_duplicate(&self, node: NodeId, boot_id: u64) -> bool {
-        self.peers.lock().entry(node).or_default().receive(boot_id, Deadline::after(self.memory))
+    /// Records a hello of a process of `node`. Fails if another process of that node is running too.
+    pub(crate) fn check(&self, node: NodeId, boot_id: u64) -> Result<(), ConnectError> {
+        if self.peers.lock().entry(node).or_default().receive(boot_id, Deadline::after(self.memory)) {
+            return Err(ConnectionRefusal::DuplicateNode.error(format!(
+                "{node} runs twice: two processes connect with its id and its data, perhaps from a copy of its \
+                 directory. Stop one of them; until then, both are refused"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -65,7 +75,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(3600);
 
     fn told(duplicates: &DuplicateDetector, heard: &[u64]) -> Vec<bool> {
-        heard.iter().map(|boot_id| duplicates.is_duplicate(NODE, *boot_id)).collect()
+        heard.iter().map(|boot_id| duplicates.check(NODE, *boot_id).is_err()).collect()
     }
 
     #[test]
@@ -83,7 +93,7 @@ mod tests {
     fn two_processes_that_are_heard_in_turns_are_duplicates() {
         let duplicates = DuplicateDetector::new(LONG);
         assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
-        assert!(!duplicates.is_duplicate(NodeId(3), 1), "another node is another matter");
+        assert!(duplicates.check(NodeId(3), 1).is_ok(), "another node is another matter");
     }
 
     #[test]
