@@ -18,14 +18,9 @@ use crate::{
 const BOOT_SHIFT: u32 = 32;
 
 /// The proposals that a follower has forwarded, and whose outcome it does not know yet.
+#[derive(Default)]
 pub(crate) struct PendingForwards {
     next_sequence: u64,
-    /// `None` until the first proposal. In a program with many groups, most nodes never forward anything.
-    forwarded: Option<Box<SentForwards>>,
-}
-
-#[derive(Default)]
-struct SentForwards {
     /// Sequence numbers, oldest first, each with the last tick in which this node waits for the outcome.
     waiting: VecDeque<(u64, Tick)>,
     unsent: Vec<Proposal>,
@@ -39,7 +34,7 @@ impl PendingForwards {
 
     /// `boot` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn of_boot(boot: u32) -> Self {
-        Self { next_sequence: u64::from(boot) << BOOT_SHIFT, forwarded: None }
+        Self { next_sequence: u64::from(boot) << BOOT_SHIFT, ..Self::default() }
     }
 
     /// Takes a proposal of a client. It is sent to the leader with the next `Ready`.
@@ -52,17 +47,16 @@ impl PendingForwards {
     ) -> ForwardId {
         let id = self.next_id(origin);
         proposal.context = id.to_context();
-        let forwarded = self.forwarded.get_or_insert_default();
         let end = now + election_ticks.saturating_mul(Self::TIMEOUT);
         // `tick` only looks at the oldest proposals.
-        let before = forwarded.waiting.back().map(|(_, last)| *last);
+        let before = self.waiting.back().map(|(_, last)| *last);
         debug_assert!(
             before <= Some(end),
             "this node waits until {end:?}, and for earlier proposals until {before:?}"
         );
-        forwarded.waiting.push_back((id.sequence, end));
-        forwarded.origin = Some(origin);
-        forwarded.unsent.push(proposal);
+        self.waiting.push_back((id.sequence, end));
+        self.origin = Some(origin);
+        self.unsent.push(proposal);
         id
     }
 
@@ -77,16 +71,15 @@ impl PendingForwards {
     /// not time out: they are probably in the leader's log, and their clients' retries would only make its backlog longer.
     #[inline]
     pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries, now: Tick, election_ticks: u32) {
-        if let Some(forwarded) = self.forwarded.as_mut().filter(|forwarded| !forwarded.waiting.is_empty()) {
-            forwarded.match_own_entries(own, entries, now + election_ticks.saturating_mul(Self::TIMEOUT));
+        if self.are_awaited() {
+            self.match_own_entries(own, entries, now + election_ticks.saturating_mul(Self::TIMEOUT));
         }
     }
 
     pub(crate) fn refused(&mut self, sequences: &[u64], is_storage_full: bool) {
-        let Some(forwarded) = &mut self.forwarded else { return };
         let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
         for sequence in sequences {
-            forwarded.end(*sequence, outcome);
+            self.end(*sequence, outcome);
         }
     }
 
@@ -94,53 +87,46 @@ impl PendingForwards {
     /// new one. So this node waits only until `end`. That gives the last leader, if it is alive, the time to say that
     /// it has refused a proposal.
     pub(crate) fn on_new_leader(&mut self, end: Tick) {
-        let Some(forwarded) = &mut self.forwarded else { return };
-        forwarded.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
+        self.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
     }
 
     /// The leader is down, so it will answer none of the proposals.
     pub(crate) fn give_up(&mut self) {
-        let Some(forwarded) = &mut self.forwarded else { return };
-        while let Some((sequence, _)) = forwarded.waiting.front().copied() {
-            forwarded.end(sequence, ForwardOutcome::Unknown);
+        while let Some((sequence, _)) = self.waiting.front().copied() {
+            self.end(sequence, ForwardOutcome::Unknown);
         }
     }
 
     pub(crate) fn tick(&mut self, now: Tick) {
-        let Some(forwarded) = &mut self.forwarded else { return };
         let is_over = |(_, last): &(u64, Tick)| now > *last;
-        while let Some((sequence, _)) = forwarded.waiting.front().copied().filter(is_over) {
-            forwarded.end(sequence, ForwardOutcome::Unknown);
+        while let Some((sequence, _)) = self.waiting.front().copied().filter(is_over) {
+            self.end(sequence, ForwardOutcome::Unknown);
         }
     }
 
     /// Whether this node waits for the outcome of any forwarded proposal.
     pub(crate) fn are_awaited(&self) -> bool {
-        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.waiting.is_empty())
+        !self.waiting.is_empty()
     }
 
     #[inline]
     pub(crate) fn has_unsent(&self) -> bool {
-        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.unsent.is_empty())
+        !self.unsent.is_empty()
     }
 
     pub(crate) fn take_unsent(&mut self) -> Vec<Proposal> {
-        self.forwarded.as_mut().map(|forwarded| core::mem::take(&mut forwarded.unsent)).unwrap_or_default()
+        core::mem::take(&mut self.unsent)
     }
 
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        self.forwarded.as_ref().is_some_and(|forwarded| !forwarded.ended.is_empty())
+        !self.ended.is_empty()
     }
 
     pub(crate) fn take_ended(&mut self, ended: &mut Vec<Forward>) {
-        if let Some(forwarded) = &mut self.forwarded {
-            ended.append(&mut forwarded.ended);
-        }
+        ended.append(&mut self.ended);
     }
-}
 
-impl SentForwards {
     fn match_own_entries(&mut self, own: NodeId, entries: &Entries, end: Tick) {
         let mut latest = None;
         for entry in entries.iter().filter(|entry| !entry.context().is_empty()) {

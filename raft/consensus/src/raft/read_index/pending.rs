@@ -1,6 +1,6 @@
 //! The reads that are in progress on a node.
 
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use alloc::{collections::VecDeque, vec::Vec};
 
 use bytes::Bytes;
 
@@ -195,14 +195,9 @@ impl LeaderReads {
 }
 
 /// The reads of this node's own clients.
+#[derive(Default)]
 pub(crate) struct PendingReads {
     next: u64,
-    /// `None` until the first read.
-    own: Option<Box<OwnReads>>,
-}
-
-#[derive(Default)]
-struct OwnReads {
     /// Oldest first.
     asked: VecDeque<AskedRead>,
     /// Reads whose index is known, in the order of that index. They wait until a `Ready` has handed out this entry.
@@ -217,20 +212,10 @@ struct AskedRead {
     since: Tick,
 }
 
-impl OwnReads {
-    #[inline(never)]
-    fn release(&mut self, handed_out: LogIndex) -> bool {
-        let count = self.confirmed.partition_point(|(index, _)| *index <= handed_out);
-        let released = self.confirmed.drain(..count);
-        self.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
-        count > 0
-    }
-}
-
 impl PendingReads {
     /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn starting_at(next: u64) -> Self {
-        Self { next, own: None }
+        Self { next, ..Self::default() }
     }
 
     pub(crate) fn next_id(&mut self) -> ReadId {
@@ -241,55 +226,58 @@ impl PendingReads {
 
     /// The number of reads for which the leader was asked.
     pub(crate) fn len(&self) -> usize {
-        self.own.as_ref().map_or(0, |own| own.asked.len())
+        self.asked.len()
     }
 
     pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
-        let asked = &mut self.own.get_or_insert_default().asked;
-        if let Some(AskedRead { id: before, since }) = asked.back() {
+        if let Some(AskedRead { id: before, since }) = self.asked.back() {
             debug_assert!(*since <= now, "{id:?} begins at {now:?}, and {before:?} began at {since:?}");
             debug_assert!(*before != id, "two reads have the same id {id:?}");
         }
-        asked.push_back(AskedRead { id, since: now });
+        self.asked.push_back(AskedRead { id, since: now });
     }
 
     /// The number of reads that wait for entries.
     pub(crate) fn confirmed_len(&self) -> usize {
-        self.own.as_ref().map_or(0, |own| own.confirmed.len())
+        self.confirmed.len()
     }
 
     /// The leader has answered. Returns whether this read was waiting for that.
     pub(crate) fn take_asked(&mut self, id: ReadId) -> bool {
-        let Some(own) = &mut self.own else { return false };
         // Usually this is the first one.
-        let position = own.asked.iter().position(|read| read.id == id);
-        position.and_then(|position| own.asked.remove(position)).is_some()
+        let position = self.asked.iter().position(|read| read.id == id);
+        position.and_then(|position| self.asked.remove(position)).is_some()
     }
 
     /// A read needs the entries up to `index`. Earlier `Ready`s have handed out those up to `handed_out`.
     pub(crate) fn confirm(&mut self, id: ReadId, index: LogIndex, handed_out: LogIndex) {
-        let confirmed = &mut self.own.get_or_insert_default().confirmed;
-        confirmed.insert(confirmed.partition_point(|(other, _)| *other <= index), (index, id));
+        let position = self.confirmed.partition_point(|(other, _)| *other <= index);
+        self.confirmed.insert(position, (index, id));
         self.release(handed_out);
     }
 
     /// Ends the reads that need no entry after `handed_out`. Returns whether there were any.
     #[inline]
     pub(crate) fn release(&mut self, handed_out: LogIndex) -> bool {
-        self.own.as_mut().is_some_and(|own| own.release(handed_out))
+        // This is called for every `Ready`, and usually no read waits.
+        if self.confirmed.is_empty() {
+            return false;
+        }
+        let count = self.confirmed.partition_point(|(index, _)| *index <= handed_out);
+        let released = self.confirmed.drain(..count);
+        self.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
+        count > 0
     }
 
     pub(crate) fn lose(&mut self, ids: impl IntoIterator<Item = ReadId>) {
-        for id in ids {
-            self.own.get_or_insert_default().ended.push(Read { id, outcome: ReadOutcome::Lost });
-        }
+        self.ended.extend(ids.into_iter().map(|id| Read { id, outcome: ReadOutcome::Lost }));
     }
 
     /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for may never come.
     pub(crate) fn lose_all(&mut self) {
         self.lose_asked_if(|_| true);
-        let confirmed = self.own.as_mut().map(|own| core::mem::take(&mut own.confirmed));
-        self.lose(confirmed.into_iter().flatten().map(|(_, id)| id));
+        let confirmed = core::mem::take(&mut self.confirmed);
+        self.lose(confirmed.into_iter().map(|(_, id)| id));
     }
 
     pub(crate) fn tick(&mut self, now: Tick, timeout: u32) {
@@ -298,22 +286,20 @@ impl PendingReads {
 
     /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was asked.
     fn lose_asked_if(&mut self, is_lost: impl Fn(Tick) -> bool) {
-        let Some(own) = &mut self.own else { return };
-        while let Some(AskedRead { id, .. }) = own.asked.front().copied().filter(|read| is_lost(read.since)) {
-            own.asked.pop_front();
-            own.ended.push(Read { id, outcome: ReadOutcome::Lost });
+        while let Some(AskedRead { id, .. }) = self.asked.front().copied().filter(|read| is_lost(read.since))
+        {
+            self.asked.pop_front();
+            self.ended.push(Read { id, outcome: ReadOutcome::Lost });
         }
     }
 
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        self.own.as_ref().is_some_and(|own| !own.ended.is_empty())
+        !self.ended.is_empty()
     }
 
     pub(crate) fn take_ended(&mut self, ended: &mut Vec<Read>) {
-        if let Some(own) = &mut self.own {
-            ended.append(&mut own.ended);
-        }
+        ended.append(&mut self.ended);
     }
 }
 
@@ -323,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_read_is_released_once_and_only_with_its_entry() {
-        let mut reads = OwnReads { confirmed: [(LogIndex(5), ReadId(1))].into(), ..OwnReads::default() };
+        let mut reads =
+            PendingReads { confirmed: [(LogIndex(5), ReadId(1))].into(), ..PendingReads::default() };
         assert_eq!([4, 5, 6].map(|index| reads.release(LogIndex(index))), [false, true, false]);
     }
 }
