@@ -124,18 +124,9 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &GroupReport) -> fmt::Result {
 }
 
 fn write_segment(f: &mut fmt::Formatter<'_>, segment: &SegmentReport, damage: &[Damage]) -> fmt::Result {
-    // Most segments have few runs. A segment with many groups, or from a time with many elections, would fill the
-    // screen.
-    const RUNS_MAX: usize = 10;
     writeln!(f, "{}", name(&segment.path))?;
     if !matches!(segment.condition, SegmentCondition::Damaged(_)) || segment.frames > 0 {
         writeln!(f, "  {} frames up to offset {}", segment.frames, segment.end)?;
-    }
-    for (group, first, last) in segment.runs.iter().take(RUNS_MAX) {
-        writeln!(f, "  {group}: entries {} to {} of term {}", first.index, last.index, first.term)?;
-    }
-    if segment.runs.len() > RUNS_MAX {
-        writeln!(f, "  and {} more runs of entries", segment.runs.len() - RUNS_MAX)?;
     }
     for Damage { offset, what, .. } in damage.iter().filter(|place| place.path == segment.path) {
         writeln!(f, "  damaged at offset {offset}: {what}")?;

@@ -21,6 +21,7 @@ use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
     env::{FileSystem, file_system},
     group::GroupId,
+    util::hexadecimal,
 };
 
 /// The contents of a log's directory. `quorate inspect --json` prints its serialized form.
@@ -57,7 +58,7 @@ impl Inspection {
 #[non_exhaustive]
 pub struct LogReport {
     /// The id of the log. It is serialized as text, because many programs round such large numbers in JSON.
-    #[serde(serialize_with = "hexadecimal")]
+    #[serde(serialize_with = "hexadecimal::serialize")]
     pub incarnation: u64,
     /// Whether the log was closed cleanly.
     pub is_closed: bool,
@@ -99,9 +100,6 @@ pub struct SegmentReport {
     pub frames: u64,
     /// The end of the last write, in bytes from the beginning of the file.
     pub end: u64,
-    /// The entries, as runs of one group and one term: the group, and the first and the last entry of each run. They
-    /// include entries that were replaced later.
-    pub runs: Vec<(GroupId, EntryId, EntryId)>,
     /// The state of the segment.
     pub condition: SegmentCondition,
 }
@@ -169,17 +167,11 @@ pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection
     Ok(inspection)
 }
 
-/// The number of other runs that may lie between two parts of the same run.
-const GROUPS_APART: usize = 100;
-
 fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
     let listing = Listing::read(files, directory)?;
     let report = |&sequence: &u64| {
         let path = FileName::Segment(sequence).path(directory);
-        (
-            sequence,
-            SegmentReport { path, frames: 0, end: 0, runs: Vec::new(), condition: SegmentCondition::Open },
-        )
+        (sequence, SegmentReport { path, frames: 0, end: 0, condition: SegmentCondition::Open })
     };
     let mut segments: BTreeMap<_, _> = listing.segments.iter().map(report).collect();
     let mut replay = Replay::read(files, &listing, Reading::READ_ONLY, &mut |segment, write| {
@@ -203,14 +195,13 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         SnapshotReport { path, group, last, bytes }
     };
     let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
-    let needed =
-        || replay.segments.iter().filter(|findings| findings.segment.sequence() >= replay.first_segment);
+    let has_lost_copies = replay.needed().any(|findings| findings.has_lost_copies);
     Ok(Inspection {
         segments: segments.into_values().collect(),
         snapshots: listing.snapshots.iter().map(snapshot).collect(),
         others: spares.chain(listing.unfinished.iter().cloned()).collect(),
-        damage: needed().flat_map(|findings| findings.damage.clone()).collect(),
-        has_lost_copies: needed().any(|findings| findings.has_lost_copies),
+        damage: replay.needed().flat_map(|findings| findings.damage.clone()).collect(),
+        has_lost_copies,
         log: replay.check(files, directory, OnDamage::Repair).map(|incarnation| {
             let groups = replay.groups.iter().map(|log| GroupReport::of(log)).collect();
             LogReport { incarnation, is_closed: replay.is_closed, groups }
@@ -238,9 +229,6 @@ impl GroupReport {
 impl SegmentReport {
     fn add(&mut self, write: &Write) {
         (self.frames, self.end) = (self.frames + write.record.frames.len() as u64, write.end.data);
-        for frame in write.record.frames.iter().filter_map(Frame::of_group) {
-            frame.entries(0).for_each(|(id, _)| self.add_entry(frame.group, id));
-        }
         self.condition = match write.record.frames[..] {
             [Frame::Seal] => SegmentCondition::Sealed,
             [Frame::Close] => SegmentCondition::Closed,
@@ -249,15 +237,6 @@ impl SegmentReport {
             }
             _ => SegmentCondition::Open,
         };
-    }
-
-    fn add_entry(&mut self, group: GroupId, id: EntryId) {
-        // The frames of different groups are mixed, so search some of the earlier runs too.
-        let run = self.runs.iter_mut().rev().take(GROUPS_APART).find(|(of, ..)| *of == group);
-        match run {
-            Some((_, _, last)) if last.term == id.term && last.index.next() == id.index => *last = id,
-            _ => self.runs.push((group, id, id)),
-        }
     }
 }
 
@@ -270,10 +249,6 @@ fn value_or_error<S: Serializer>(
         Ok(value) => value.serialize(to),
         Err(error) => to.collect_map([("error", error.to_string())]),
     }
-}
-
-fn hexadecimal<S: Serializer>(number: &u64, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(&format_args!("{number:016x}"))
 }
 
 impl fmt::Display for SegmentCondition {

@@ -8,10 +8,10 @@ use std::{
 
 use super::{Listing, Reading, Replay};
 use crate::{
-    consensus::{EntryId, HardState, LogIndex},
+    consensus::{EntryId, LogIndex},
     env::FileSystem,
     group::GroupId,
-    storage::{error::OpenError, format::entry::Defect, log_state::LogState, options::OnDamage},
+    storage::{error::OpenError, groups::GroupLog, inspect::GroupReport, options::OnDamage},
 };
 
 /// What a server would find in its log if it started now.
@@ -28,18 +28,10 @@ pub struct LogContents {
 /// One group in [`LogContents`].
 #[derive(Clone, Debug)]
 pub struct GroupContents {
-    /// The term, the vote and the commit index.
-    pub hard_state: HardState,
-    /// The last entry of the current snapshot, or [`EntryId::ZERO`].
-    pub snapshot: EntryId,
-    /// Whether that snapshot cannot be read.
-    pub is_snapshot_damaged: bool,
-    /// The entry before the first one in the log.
-    pub base: EntryId,
+    /// What an inspection shows.
+    pub report: GroupReport,
     /// The entries, in order.
     pub entries: Vec<StoredEntry>,
-    /// The damaged entries in a last write that nothing has confirmed.
-    pub unconfirmed: Vec<LogIndex>,
 }
 
 /// One entry in [`GroupContents`].
@@ -61,35 +53,23 @@ impl LogContents {
         let mut found = Replay::read(files, &listing, Reading::READ_ONLY, &mut |_, _| {})?;
         found.check(files, directory, OnDamage::Repair)?;
         Ok(Self {
-            groups: found.groups.iter().map(|log| (log.id, GroupContents::of(&log.state.read()))).collect(),
-            has_lost_copies: found.segments.iter().any(|findings| {
-                findings.has_lost_copies && findings.segment.sequence() >= found.first_segment
-            }),
+            groups: found.groups.iter().map(|log| (log.id, GroupContents::of(log))).collect(),
+            has_lost_copies: found.needed().any(|findings| findings.has_lost_copies),
             end: found.end().map(|(last, end)| (last.segment.path.clone(), end.both())).unwrap_or_default(),
         })
     }
 }
 
 impl GroupContents {
-    fn of(state: &LogState) -> Self {
+    fn of(log: &GroupLog) -> Self {
+        let report = GroupReport::of(log);
+        let state = log.state.read();
         let entry = |index| {
             let place = state.place(index).filter(|_| !state.damaged.contains_key(&index));
             let place =
                 place.map(|(segment, position)| (segment.path.clone(), position.offset()..position.end()));
             Some(StoredEntry { id: EntryId { index, term: state.term(index).ok()? }, place })
         };
-        Self {
-            hard_state: state.hard_state,
-            snapshot: state.mark.snapshot,
-            is_snapshot_damaged: state.is_snapshot_damaged(),
-            base: state.base(),
-            entries: (state.base().index.next().0..).map(LogIndex).map_while(entry).collect(),
-            unconfirmed: state
-                .damaged
-                .iter()
-                .filter(|(_, defect)| **defect == Defect::Unconfirmed)
-                .map(|(index, _)| *index)
-                .collect(),
-        }
+        Self { entries: (report.first.0..).map(LogIndex).map_while(entry).collect(), report }
     }
 }

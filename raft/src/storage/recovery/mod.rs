@@ -232,6 +232,11 @@ impl Replay {
         Ok(())
     }
 
+    /// Returns the findings in the segments that the log still needs.
+    pub(super) fn needed(&self) -> impl Iterator<Item = &Findings> {
+        self.segments.iter().filter(|findings| findings.segment.sequence() >= self.first_segment)
+    }
+
     /// Returns the last segment and the end of the log in it, if that is known.
     pub(super) fn end(&self) -> Option<(&Findings, Offsets)> {
         self.segments.last().and_then(|last| Some((last, last.end?)))

@@ -36,7 +36,6 @@ fn a_log_in_use_is_seen_as_it_is() {
     let (last, sealed) = seen.segments.split_last().unwrap();
     assert!(matches!(last.condition, SegmentCondition::Open), "{}", last.condition);
     assert!(!sealed.is_empty() && sealed.iter().all(|one| matches!(one.condition, SegmentCondition::Sealed)));
-    assert_eq!(last.runs.last().unwrap().2, EntryId::new(2, 120));
     assert_eq!(*seen.snapshots[0].bytes.as_ref().unwrap(), snapshot_at(1, 40).data.size());
     assert_eq!(names(directory.path()), before, "nothing is touched");
 
@@ -44,15 +43,6 @@ fn a_log_in_use_is_seen_as_it_is() {
     let closed = inspect(directory.path()).unwrap();
     assert!(closed.log.unwrap().is_closed);
     assert!(matches!(closed.segments.last().unwrap().condition, SegmentCondition::Closed));
-}
-
-#[test]
-fn entries_of_one_term_are_one_run() {
-    let directory = directory();
-    let mut storage = open(directory.path());
-    (1..=3).for_each(|index| storage.write(&ready_of(run(1, index, index))).unwrap());
-    let runs = &inspect(directory.path()).unwrap().segments[0].runs;
-    assert_eq!(*runs, [(GroupId::DEFAULT, EntryId::new(1, 1), EntryId::new(1, 3))]);
 }
 
 #[test]
@@ -111,7 +101,7 @@ fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
     let seen = inspect(directory.path()).unwrap();
     let places: Vec<_> = seen.damage.iter().map(|place| (&place.path, place.offset)).collect();
     assert_eq!(places, [0, frames[2], frames[5]].map(|offset| (&segments[1], offset)));
-    assert_eq!(seen.segments[1].runs, before.segments[1].runs);
+    assert_eq!(seen.segments[1].frames, before.segments[1].frames);
     assert!(matches!(seen.segments[1].condition, SegmentCondition::Sealed));
     let group = &seen.log.as_ref().unwrap().groups[0];
     assert!(group.damaged.len() == 2 && group.is_snapshot_damaged && seen.snapshots[0].bytes.is_err());
@@ -141,7 +131,10 @@ fn a_torn_tail_is_told_from_damage() {
 fn the_entries_on_both_sides_of_a_missing_segment_can_be_read() {
     let directory = directory();
     kill(write_log(directory.path()));
-    let (segments, seen) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
+    let segments = segments_of(directory.path());
+    let contents = LogContents::read(&LocalFileSystem, directory.path()).unwrap();
+    let entries = contents.groups[&GroupId::DEFAULT].entries.iter();
+    let missing: Vec<_> = entries.filter(|entry| entry.place.as_ref().unwrap().0 == segments[1]).collect();
     let read = || {
         let group = OfflineLog::open(Arc::new(LocalFileSystem), directory.path(), None)
             .unwrap()
@@ -150,9 +143,9 @@ fn the_entries_on_both_sides_of_a_missing_segment_can_be_read() {
         (parts.map(|part| (part.base, part.last)).collect::<Vec<_>>(), group.is_end_known)
     };
     fs::remove_file(&segments[1]).unwrap();
-    let ((parts, is_end_known), missing) = (read(), &seen.segments[1].runs);
-    assert_eq!(parts[0].1 + 1, missing[0].1.index.0);
-    assert_eq!((&parts[1..], is_end_known), (&[(missing.last().unwrap().2.index.0, 120)][..], true));
+    let (parts, is_end_known) = read();
+    assert_eq!(parts[0].1 + 1, missing[0].id.index.0);
+    assert_eq!((&parts[1..], is_end_known), (&[(missing.last().unwrap().id.index.0, 120)][..], true));
     fs::remove_file(segments.last().unwrap()).unwrap();
     assert!(!read().1);
 }

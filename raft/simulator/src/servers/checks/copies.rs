@@ -33,8 +33,7 @@ pub(in crate::servers) fn read_log_with(
 
 /// Returns what a server has promised in each group: its term, its vote, and that it has all entries up to the last one.
 pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
-    let last = |group: &GroupContents| group.entries.last().map_or(group.base, |entry| entry.id);
-    log.groups.iter().map(|(id, group)| (*id, group.hard_state, last(group))).collect()
+    log.groups.iter().map(|(id, group)| (*id, group.report.hard_state, group.report.last)).collect()
 }
 
 /// Something that a replica cannot read.
@@ -65,8 +64,8 @@ impl Copies {
             for (id, group) in &log.groups {
                 let entries = group.entries.iter().filter(|entry| entry.place.is_none());
                 damaged.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
-                damaged
-                    .extend(group.is_snapshot_damaged.then_some((*at, Item::Snapshot(*id, group.snapshot))));
+                let snapshot = group.report.snapshot.filter(|_| group.report.is_snapshot_damaged);
+                damaged.extend(snapshot.map(|last| (*at, Item::Snapshot(*id, last))));
             }
         }
         damaged
@@ -89,7 +88,8 @@ impl Copies {
     pub(in crate::servers) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return false };
         let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
-        own.is_some_and(|own| own.unconfirmed.contains(&id.index))
+        let mut runs = own.into_iter().flat_map(|own| &own.report.damaged);
+        runs.any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&id.index.0))
     }
 
     fn can_repair(&self, owner: usize, item: Item) -> bool {
@@ -99,13 +99,14 @@ impl Copies {
         let is_asked =
             |at: &usize| !self.removed.contains(at) && (!is_last_write || self.voters.contains(at));
         let sources = || self.replicas(group).filter(|(at, _)| *at == owner || is_asked(at));
-        let intact = sources().filter(|(_, replica)| !replica.is_snapshot_damaged);
-        let snapshot = intact.map(|(_, replica)| replica.snapshot.index).max().unwrap_or_default();
+        let intact = sources().filter(|(_, replica)| !replica.report.is_snapshot_damaged);
+        let snapshot =
+            intact.filter_map(|(_, replica)| Some(replica.report.snapshot?.index)).max().unwrap_or_default();
         let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));
         id.index <= snapshot
             || match item {
                 // If the entries in between are damaged, they are items of their own.
-                Item::Snapshot(..) => copies.any(|(replica, _)| replica.base.index <= snapshot),
+                Item::Snapshot(..) => copies.any(|(replica, _)| replica.report.first <= snapshot.next()),
                 Item::Entry(..) | Item::Copy => {
                     copies.any(|(_, entry)| entry.place.is_some()) || self.is_uncommitted(group, id)
                 }
@@ -116,13 +117,13 @@ impl Copies {
     fn is_uncommitted(&self, group: GroupId, id: EntryId) -> bool {
         let voters = self.replicas(group).filter(|(at, _)| self.voters.contains(at));
         let (without, with): (Vec<_>, Vec<_>) =
-            voters.partition(|(_, replica)| id.index > replica.base.index && find(replica, id).is_none());
+            voters.partition(|(_, replica)| id.index >= replica.report.first && find(replica, id).is_none());
         without.len() > with.len()
     }
 }
 
 /// Returns the entry with this index and term, if the replica has it.
 pub(in crate::servers) fn find(replica: &GroupContents, id: EntryId) -> Option<&StoredEntry> {
-    let position = id.index.0.checked_sub(replica.base.index.0 + 1)?;
+    let position = id.index.0.checked_sub(replica.report.first.0)?;
     replica.entries.get(usize::try_from(position).ok()?).filter(|entry| entry.id == id)
 }

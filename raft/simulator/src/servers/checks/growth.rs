@@ -38,7 +38,7 @@ impl Growth {
             let needed: u64 = places.map(|(_, bytes)| bytes.end - bytes.start).sum();
             // Entries before a snapshot may stay where they are for a follower that catches up.
             let is_kept = log.groups.values().any(|group| {
-                group.base.index < group.snapshot.index
+                group.report.snapshot.is_some_and(|last| group.report.first <= last.index)
                     && group.entries.first().is_some_and(|entry| {
                         entry.place.as_ref().is_some_and(|(path, _)| *path == segments[0])
                     })

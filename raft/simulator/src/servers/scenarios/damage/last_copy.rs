@@ -170,7 +170,7 @@ fn defects_in(
     let (copies, mut defects) = (cluster.repairs.copies(&cluster.hosts), Vec::new());
     for (at, replica) in copies.replicas(group).filter(|(at, _)| hosts.contains(at)) {
         let defect = find(replica, entry).and_then(|entry| Defect::in_entry(entry, random));
-        let defect = defect.filter(|_| replica.snapshot.index < entry.index);
+        let defect = defect.filter(|_| replica.report.snapshot.is_none_or(|last| last.index < entry.index));
         let (defect, disk) = (
             defect.ok_or(Abort::Skipped("a snapshot has the entry"))?,
             cluster.hosts[at].machine.disk().fork(0),
@@ -181,10 +181,10 @@ fn defects_in(
         let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
         require(is_hit, "the page has only zeros of the entry")?;
         // If another server has the entry, it may be unconfirmed here. Later entries may be on no other server.
-        let mut unconfirmed =
-            log.groups.iter().flat_map(|(id, it)| it.unconfirmed.iter().map(|index| (*id, *index)));
+        let runs = log.groups.iter().flat_map(|(id, it)| it.report.damaged.iter().map(|run| (*id, run)));
+        let mut unconfirmed = runs.filter(|(_, run)| run.is_unconfirmed);
         require(
-            unconfirmed.all(|other| other == (group, entry.index)),
+            unconfirmed.all(|(id, run)| (id, run.first, run.last) == (group, entry.index.0, entry.index.0)),
             "the page has a write that may be discarded",
         )?;
         defects.push((at, defect));
