@@ -33,7 +33,7 @@ pub use self::restored::RecoveryError;
 pub(crate) use self::{
     applying::{AbortTracker, Applying, Call},
     identity::{IdentityFile, Stage},
-    predecessor::{Predecessor, initial_snapshot, metadata_command, read_metadata},
+    predecessor::{Predecessor, changed_membership, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,
     skips::Skips,
 };
@@ -123,10 +123,6 @@ impl DataDir {
 
     pub(crate) fn identity(&self) -> &IdentityFile {
         &self.identity
-    }
-
-    pub(crate) fn files(&self) -> &dyn FileSystem {
-        &*self.files
     }
 
     pub(crate) fn shared_files(&self) -> Arc<dyn FileSystem> {

@@ -6,7 +6,7 @@ use std::io::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    consensus::{Entry, EntryKind, SnapshotWriter},
+    consensus::{ConfChange, Entry, EntryKind, Membership, SnapshotWriter},
     metadata::{ClusterMetadata, MetadataCommand},
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
     state_machine::RestoreError,
@@ -34,6 +34,12 @@ pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, 
 pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
     let command = SessionCommand::decode(entry.data()).ok().filter(|_| entry.kind() == EntryKind::Normal)?;
     codec::decode(command.payload()?).ok()
+}
+
+/// Returns the membership after `entry`, if that changes it. A node ignores a change that is not valid, and so does this.
+pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<Membership> {
+    let entry = Some(entry).filter(|entry| entry.kind() == EntryKind::ConfChange)?;
+    before.after(&ConfChange::from_data(entry.data())?).ok()
 }
 
 /// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial state of the program. If

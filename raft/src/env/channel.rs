@@ -140,15 +140,8 @@ impl<T> Receiver<T> {
     }
 
     /// Returns the number of messages in the channel.
-    #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
-    }
-
-    /// Returns whether the channel has no messages.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }
 

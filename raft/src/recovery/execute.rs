@@ -2,10 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{
-        self,
-        ErrorKind::{PermissionDenied, ReadOnlyFilesystem, WouldBlock},
-    },
+    io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, WouldBlock},
     path::{Path, PathBuf},
 };
 
@@ -19,6 +16,7 @@ use crate::{
     env::file_system,
     group::GroupId,
     metadata::ClusterMetadata,
+    runtime::Export,
     sessions::SystemState,
     storage::{DiskReader, OfflineLog},
 };
@@ -80,8 +78,7 @@ impl RecoveryPlan {
         let write: SnapshotWriter = if log.snapshot.is_initial {
             self.initial_snapshot(group)
         } else {
-            let data = survivors[&from].log.snapshot(group, log.snapshot.last)?.data;
-            Box::new(move |output| io::copy(&mut *data.open()?, output).map(drop))
+            Export::of(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
         };
         successor.add_group(group, log.snapshot.last, write)?;
         let with_state = self.reports[from].groups.get(&group).filter(|held| held.has_state);

@@ -4,8 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::inspect::{GroupDataReport, UsableSnapshot};
 use crate::{
-    consensus::{ConfChange, Entry, EntryId, EntryKind, Membership},
-    data_dir::metadata_command,
+    consensus::{Entry, EntryId, Membership},
+    data_dir::{changed_membership, metadata_command},
     group::GroupId,
     metadata::{ClusterMetadata, InitialMembers},
     storage::LogSummary,
@@ -105,13 +105,7 @@ impl MergedLog {
     pub(super) fn membership(&self) -> Option<Membership> {
         let mut membership = self.snapshot.membership.clone()?;
         for entry in self.changes_up_to(self.last.index.0) {
-            // A node ignores a change that is not valid, and so does this.
-            if entry.kind() == EntryKind::ConfChange
-                && let Some(Ok(next)) =
-                    ConfChange::from_data(entry.data()).map(|change| membership.after(&change))
-            {
-                membership = next;
-            }
+            membership = changed_membership(&membership, entry).unwrap_or(membership);
         }
         Some(membership).filter(|membership| membership.voters.nodes().next().is_some())
     }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    consensus::{ConfChange, EntryKind, JointConfig, LogIndex, NodeId, Storage as _, StorageError},
+    consensus::{JointConfig, LogIndex, NodeId, Storage as _, StorageError},
+    data_dir::changed_membership,
     storage::{DiskReader, LogSummary},
 };
 
@@ -29,11 +30,7 @@ impl Electorate {
         while next.0 < index {
             for entry in &reader.entries(next, LogIndex(index - 1), PORTION_BYTES)? {
                 next = entry.id.index.next();
-                // A node ignores a change that is not valid, and so does this.
-                if entry.kind() == EntryKind::ConfChange
-                    && let Some(Ok(changed)) =
-                        ConfChange::from_data(entry.data()).map(|change| membership.after(&change))
-                {
+                if let Some(changed) = changed_membership(&membership, entry) {
                     membership = changed;
                     nodes.retain(|_| entry.id.index.0 > own.commit);
                     nodes.extend(membership.voters.nodes());

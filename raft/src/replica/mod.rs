@@ -54,12 +54,6 @@ pub(crate) struct Replica {
     failures: Arc<Failures>,
 }
 
-impl Handle<ReplicaMachine> {
-    fn query_state(&self, query: ReplicaQuery, consistency: Consistency) -> Ticket<()> {
-        self.query_batch(vec![query], consistency, Outcomes::only)
-    }
-}
-
 impl Replica {
     pub(crate) fn id(&self) -> NodeId {
         self.node.id()
@@ -118,13 +112,13 @@ impl Replica {
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or has
     /// passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
-        self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
+        self.node.query_any(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
     /// Waits until the replica has applied what it knows to be committed. This needs no leader.
     pub(crate) fn local_barrier(&self) -> Ticket<()> {
         let commit = self.node.status().core.hard_state.commit;
-        self.node.query_state(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
+        self.node.query_any(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
     }
 
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the

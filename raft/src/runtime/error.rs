@@ -180,10 +180,6 @@ impl StopReason {
     pub(crate) fn panicked(part: Part, payload: &(dyn Any + Send)) -> Self {
         Self::Panicked { part, message: panic_message(payload).into() }
     }
-
-    pub(super) fn command_panicked(index: LogIndex, payload: &(dyn Any + Send)) -> Self {
-        Self::CommandPanicked { index, message: panic_message(payload).into() }
-    }
 }
 
 impl From<ReadyError> for StopReason {

@@ -27,7 +27,7 @@ use super::{
     running_node::{RunningNode, SnapshotThreads, Writing},
     shared::Shared,
     thread_role::{THREAD_ROLE, ThreadRole},
-    validate::validate,
+    validate::{check_settings, check_storage_is_not_lost},
     writer::Writer,
     writer_thread::WriterThread,
 };
@@ -213,7 +213,8 @@ impl Host {
         conditions: &Conditions,
     ) -> Result<Node<S>, StartError> {
         let conditions = conditions.with_logger(conditions.logger().new(o!("node" => config.id.to_string())));
-        validate(&config, &options, &storage, &transport, conditions.logger())?;
+        check_settings(&config, &options, transport.max_message_bytes())?;
+        check_storage_is_not_lost(config.id, &storage, &transport)?;
         let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
         let (inner, to_loop) = (&self.inner, self.next_sender());

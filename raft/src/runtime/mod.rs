@@ -73,7 +73,7 @@ pub(crate) use self::{
         ticket::{Completion, WakeUp, call},
     },
     thread_role::ThreadRole,
-    validate::{check_settings, free_descriptors},
+    validate::check_settings,
 };
 pub use self::{
     driver::snapshots::Export,

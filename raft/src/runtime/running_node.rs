@@ -4,7 +4,10 @@ use std::{
     collections::{BTreeSet, VecDeque},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,10 +18,7 @@ use super::{
     applier_pool::ApplyTask,
     clock::{Clock, Ticker},
     commit_notices::CommitNotices,
-    driver::{
-        Driver,
-        snapshots::{SnapshotMade, cancellation::Cancellation},
-    },
+    driver::{Driver, snapshots::SnapshotMade},
     error::{Part, StopReason},
     event::{Control, NodeKey, Request},
     metrics::NodeMetrics,
@@ -34,10 +34,7 @@ use crate::{
     env::Instant,
     health::event,
     transport::Transport,
-    util::{
-        blocking_pool::{BlockingPool, TaskHandle},
-        latch::LatchGuard,
-    },
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 
 pub(crate) struct RunningNode {
@@ -76,7 +73,8 @@ pub(super) enum Writing {
 /// The threads that write snapshots, and the latest snapshot that they were given.
 pub(super) struct SnapshotThreads {
     pub(super) pool: Arc<BlockingPool>,
-    pub(super) latest: Option<(TaskHandle, Cancellation)>,
+    /// The number of its task, and the flag that cancels it after it has begun.
+    pub(super) latest: Option<(u64, Arc<AtomicBool>)>,
     /// Each task holds a reference, so that the owner of the node can wait for it.
     pub(super) alive: Arc<LatchGuard>,
 }
@@ -192,14 +190,14 @@ impl RunningNode {
     pub(super) fn begin_snapshot_task(&mut self) {
         let Some(task) = self.driver.snapshots.task.take() else { return };
         let (to_loop, alive) = (self.shared.to_loop.clone(), Arc::clone(&self.snapshots.alive));
-        let cancellation = Cancellation::default();
-        let own = cancellation.clone();
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let own = Arc::clone(&is_cancelled);
         let write = move || {
             to_loop.control(Control::SnapshotMade(Box::new(task.run(own))));
             drop(alive);
         };
         match self.snapshots.pool.run(Box::new(write)) {
-            Ok(handle) => self.snapshots.latest = Some((handle, cancellation)),
+            Ok(number) => self.snapshots.latest = Some((number, is_cancelled)),
             Err(error) => {
                 let made = SnapshotMade { result: Err(error.to_string()), is_copy: false };
                 self.shared.to_loop.control(Control::SnapshotMade(Box::new(made)));
@@ -257,9 +255,9 @@ impl RunningNode {
         self.driver.context.conditions.forget();
         // Publish the reason first, so that a client that learns of the stop can ask for it.
         self.shared.record_stopped(reason);
-        if let Some((task, cancellation)) = &self.snapshots.latest {
-            cancellation.cancel();
-            task.cancel();
+        if let Some((number, is_cancelled)) = &self.snapshots.latest {
+            is_cancelled.store(true, Ordering::Relaxed);
+            self.snapshots.pool.cancel(*number);
         }
         if has_failed {
             // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.

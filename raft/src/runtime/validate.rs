@@ -1,34 +1,13 @@
-//! Checks that a node's configuration, its storage, its transport and the limits of the process fit together.
-
-use slog::{Logger, warn};
+//! Checks that a node's configuration, its storage and its transport fit together.
 
 use crate::{
     consensus::{Config, NewError, NodeId, Storage as _, StorageWriter, Term},
-    env::max_descriptors,
     runtime::{error::StartError, options::Options},
     transport::Transport,
 };
 
 /// The maximum size of a message without its entries.
 const ENVELOPE_BYTES: usize = 4 << 10;
-
-/// The number of file descriptors that the process needs besides those of the transport: for the log's files,
-/// for snapshots, and for what every process has open.
-const OTHER_DESCRIPTORS: usize = 64;
-
-/// Makes all checks of this module.
-pub(super) fn validate(
-    config: &Config,
-    options: &Options,
-    storage: &impl StorageWriter,
-    transport: &impl Transport,
-    logger: &Logger,
-) -> Result<(), StartError> {
-    check_settings(config, options, transport.max_message_bytes())?;
-    check_storage_is_not_lost(config.id, storage, transport)?;
-    check_descriptors(transport, logger);
-    Ok(())
-}
 
 /// Makes the checks that need no storage. The transport carries messages of up to `max_bytes`.
 pub(crate) fn check_settings(config: &Config, options: &Options, max_bytes: usize) -> Result<(), StartError> {
@@ -65,7 +44,7 @@ fn check_message_size(config: &Config, max: usize) -> Result<(), StartError> {
 }
 
 /// Checks that the storage is not empty if the transport knows that the node has used storage before.
-fn check_storage_is_not_lost(
+pub(super) fn check_storage_is_not_lost(
     node: NodeId,
     storage: &impl StorageWriter,
     transport: &impl Transport,
@@ -74,28 +53,6 @@ fn check_storage_is_not_lost(
         return Err(StartError::StorageLost { node });
     }
     Ok(())
-}
-
-/// Returns how many file descriptors are left for the rest of the program, such as the clients of a server. This is the
-/// limit of the process (`ulimit -n`) without the maximum that one node needs for its transport and its log. If the
-/// program opens more, the node may run out of them.
-#[must_use]
-pub(crate) fn free_descriptors(transport: &impl Transport) -> usize {
-    let max = max_descriptors().map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
-    max.saturating_sub(transport.max_descriptors()).saturating_sub(OTHER_DESCRIPTORS)
-}
-
-/// Warns if the transport may use so many file descriptors that the process could run out of them.
-fn check_descriptors(transport: &impl Transport, logger: &Logger) {
-    if free_descriptors(transport) == 0 {
-        let (max, needed) = (max_descriptors(), transport.max_descriptors() + OTHER_DESCRIPTORS);
-        warn!(
-            logger,
-            "this process may open only {} files, but its node may need {needed}: raise the limit (`ulimit -n`), or \
-             lower `max_connections` of the transport",
-            max.unwrap_or_default()
-        );
-    }
 }
 
 #[cfg(test)]
@@ -134,14 +91,9 @@ mod tests {
         assert!(check_message_size(&config, 16 << 20).is_err());
 
         let storage = MemStorage::with_voters([NodeId(1)]);
-        let logger = Logger::root(slog::Discard, slog::o!());
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
         let started =
             Node::start(config, Options::default(), Journal::default(), storage, Narrow(16 << 20), logger);
         assert!(matches!(started.err(), Some(StartError::MessageTooLarge { name: "max_message_bytes", .. })));
-    }
-
-    #[test]
-    fn the_defaults_leave_most_of_1024_descriptors_to_clients() {
-        assert!(TcpOptions::default().max_descriptors() + OTHER_DESCRIPTORS < 300);
     }
 }

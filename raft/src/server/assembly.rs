@@ -24,7 +24,7 @@ use crate::{
         read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
-    runtime::{Host, StopReason, free_descriptors},
+    runtime::{Host, StopReason},
     storage::{DiskLog, OnDamage},
     transport::{
         TcpTransport,
@@ -173,7 +173,7 @@ impl Admitted {
                     path.display()
                 );
                 self.directory
-                    .files()
+                    .shared_files()
                     .remove(&path)
                     .map_err(|source| ServerError::Directory { path, source })?;
                 bind()
@@ -222,7 +222,7 @@ impl Admitted {
             config.node.max_pending_requests,
         );
         let rpc = context.transport.as_ref().map(|transport| {
-            let free = || free_descriptors(&transport.sender()).clamp(16, CLIENTS_MAX);
+            let free = || transport.free_descriptors().clamp(16, CLIENTS_MAX);
             let (clients, bytes) = (config.max_clients.unwrap_or_else(free), config.tcp.max_message_bytes);
             let rpc = RpcServer::start(
                 Arc::clone(&service) as _,

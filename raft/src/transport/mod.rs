@@ -55,12 +55,6 @@ pub trait Transport: Send {
     fn has_participated(&self) -> bool {
         false
     }
-
-    /// Returns the maximum number of file descriptors that the transport uses. When a node starts, it warns if the
-    /// process may not open that many. The default is 0.
-    fn max_descriptors(&self) -> usize {
-        0
-    }
 }
 
 /// Receives the messages that a transport has received from the network. A [`Handle`](crate::runtime::Handle) is an

@@ -1,6 +1,6 @@
 //! Threads for work that may take long: making snapshots, and reading in the background.
 
-use std::{collections::VecDeque, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use crate::env::{
     sync::{Condvar, Mutex},
@@ -21,23 +21,13 @@ pub(crate) struct BlockingPool {
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Waiting>,
+    /// By their numbers, so the oldest is first.
+    waiting: BTreeMap<u64, Task>,
     threads: usize,
     /// The number of threads that run a task.
     busy: usize,
     /// The number of tasks so far.
     count: u64,
-}
-
-struct Waiting {
-    number: u64,
-    task: Task,
-}
-
-/// A task that was passed to the threads.
-pub(crate) struct TaskHandle {
-    pool: Arc<BlockingPool>,
-    number: u64,
 }
 
 type Task = Box<dyn FnOnce() + Send>;
@@ -58,11 +48,11 @@ impl BlockingPool {
         state.busy + state.waiting.len()
     }
 
-    /// Runs a task. If all threads are busy, it has to wait for earlier ones.
+    /// Runs a task, and returns its number. If all threads are busy, it has to wait for earlier ones.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
-    pub(crate) fn run(self: &Arc<Self>, task: Task) -> io::Result<TaskHandle> {
+    pub(crate) fn run(self: &Arc<Self>, task: Task) -> io::Result<u64> {
         let mut state = self.state.lock();
         if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
             let own = Arc::clone(self);
@@ -76,10 +66,17 @@ impl BlockingPool {
         }
         state.count += 1;
         let number = state.count;
-        state.waiting.push_back(Waiting { number, task });
+        state.waiting.insert(number, task);
         drop(state);
         self.has_task.notify_one();
-        Ok(TaskHandle { pool: Arc::clone(self), number })
+        Ok(number)
+    }
+
+    /// Cancels the task with this number, unless it has begun.
+    pub(crate) fn cancel(&self, number: u64) {
+        let called_off = self.state.lock().waiting.remove(&number);
+        // Drop this after the lock is released.
+        drop(called_off);
     }
 
     fn work(&self) {
@@ -88,7 +85,7 @@ impl BlockingPool {
             if state.waiting.is_empty() && !self.keep_alive.is_zero() {
                 self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
             }
-            let Some(Waiting { task, .. }) = state.waiting.pop_front() else {
+            let Some((_, task)) = state.waiting.pop_first() else {
                 state.threads -= 1;
                 return;
             };
@@ -99,18 +96,6 @@ impl BlockingPool {
             state = self.state.lock();
             state.busy -= 1;
         }
-    }
-}
-
-impl TaskHandle {
-    /// Cancels the task, unless it has begun.
-    pub(crate) fn cancel(&self) {
-        let mut state = self.pool.state.lock();
-        let position = state.waiting.iter().position(|waiting| waiting.number == self.number);
-        let called_off = position.and_then(|position| state.waiting.remove(position));
-        drop(state);
-        // Drop this after the lock is released.
-        drop(called_off);
     }
 }
 
@@ -136,7 +121,7 @@ mod tests {
                 assert!(!number.is_multiple_of(10), "a mistake ends only itself");
             }))
         };
-        (0..100).for_each(|number| drop(task(number).unwrap()));
+        (0..100).for_each(|number| _ = task(number).unwrap());
         while pool.state.lock().threads > 0 {
             std::thread::yield_now();
         }
@@ -151,7 +136,7 @@ mod tests {
         pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
         let held = Arc::new(());
         let own = Arc::clone(&held);
-        pool.run(Box::new(move || drop(own))).unwrap().cancel();
+        pool.cancel(pool.run(Box::new(move || drop(own))).unwrap());
         assert_eq!((Arc::strong_count(&held), pool.tasks()), (1, 1));
         drop(go_on);
     }

@@ -26,7 +26,7 @@ use self::{
 };
 use super::{
     driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
-    error::{Part, StopReason},
+    error::{Part, StopReason, panic_message},
     job_queue::JobQueue,
     request::{
         batch::Waiter,
@@ -46,10 +46,10 @@ use crate::{
 pub(crate) enum ApplyJob {
     /// Apply committed entries, and pass the responses to the clients. Each waiter has the index of its first command.
     Apply { entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)> },
-    /// Answer queries. The entries that they must see were in earlier jobs.
-    Answer(Queries, Waiter),
-    /// Answer queries for which the state is new enough already, without waiting for earlier jobs.
-    AnswerFirst(Queries, Waiter),
+    /// Answer a query. The entries that it must see were in earlier jobs.
+    Answer(AnyQuery, Waiter),
+    /// Answer a query for which the state is new enough already, without waiting for earlier jobs.
+    AnswerFirst(AnyQuery, Waiter),
     /// Begin a copy of the current state, which contains the log up to `last`, for a client.
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
     /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
@@ -60,8 +60,8 @@ pub(crate) enum ApplyJob {
     Sync,
 }
 
-/// A `Vec` of queries. Only the applier needs their type.
-pub(crate) type Queries = Box<dyn Any + Send>;
+/// A query. Only the applier needs its type.
+pub(crate) type AnyQuery = Box<dyn Any + Send>;
 
 /// What the applier has done in one run.
 #[derive(Default)]
@@ -88,8 +88,8 @@ pub(crate) struct ApplyReport {
 pub(crate) struct Waiters {
     /// In the order of the log, each with the index of its first command.
     commands: VecDeque<(LogIndex, Waiter)>,
-    queries: VecDeque<(Queries, Waiter)>,
-    /// The client of the queries or the export that the state machine is working on.
+    queries: VecDeque<(AnyQuery, Waiter)>,
+    /// The client of the query or the export that the state machine is working on.
     current: Option<Waiter>,
 }
 
@@ -131,7 +131,9 @@ impl<S: Machine> AnyApplier for Applier<S> {
         let end = catch_unwind(AssertUnwindSafe(|| self.run_slice(queue, slice)));
         self.activity.end();
         end.unwrap_or_else(|payload| match self.applying {
-            Some(index) => Err(StopReason::command_panicked(index, &*payload)),
+            Some(index) => {
+                Err(StopReason::CommandPanicked { index, message: panic_message(&*payload).into() })
+            }
             None => Err(StopReason::panicked(Part::StateMachine, &*payload)),
         })
     }
@@ -167,10 +169,10 @@ impl<S: Machine> Applier<S> {
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
         let (mut report, is_first) =
             (ApplyReport::default(), |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..)));
-        while let Some(ApplyJob::AnswerFirst(queries, waiter)) =
+        while let Some(ApplyJob::AnswerFirst(query, waiter)) =
             queue.with_jobs(|jobs| jobs.remove(jobs.iter().position(is_first)?))
         {
-            self.waiters.lock().queries.push_back((queries, waiter));
+            self.waiters.lock().queries.push_back((query, waiter));
         }
         // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
         let mut due = queue.with_jobs(|jobs| jobs.len());
@@ -204,8 +206,8 @@ impl<S: Machine> Applier<S> {
                 self.waiters.lock().commands.extend(waiters);
                 self.backlog.extend(entries);
             }
-            ApplyJob::Answer(queries, waiter) | ApplyJob::AnswerFirst(queries, waiter) => {
-                self.waiters.lock().queries.push_back((queries, waiter));
+            ApplyJob::Answer(query, waiter) | ApplyJob::AnswerFirst(query, waiter) => {
+                self.waiters.lock().queries.push_back((query, waiter));
                 self.end_batch(report)?;
             }
             ApplyJob::Export { last, membership, waiter } => {
@@ -371,14 +373,13 @@ impl<S: Machine> Applier<S> {
     fn answer(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) {
         let mut wakes = Vec::new();
         while !slice.is_over()
-            && let Some(queries) = self.next_queries()
+            && let Some(query) = self.next_query()
         {
             debug_assert!(!self.is_in_batch, "queries see only whole batches");
             self.activity.begin(Call::Query);
-            let queries = queries.downcast::<Vec<S::Query>>().map_or(Vec::new(), |queries| *queries);
-            let answers: Vec<_> = queries.into_iter().map(|query| self.state_machine.query(query)).collect();
-            report.answers += answers.len();
-            let wake = self.complete_current(answers.into_iter().map(Outcome::Applied));
+            let answer = query.downcast().ok().map(|query| self.state_machine.query(*query));
+            report.answers += 1;
+            let wake = self.complete_current(answer.map(Outcome::Applied));
             wakes.extend(Some(wake).filter(WakeUp::is_due));
             slice.end_call();
         }
@@ -386,11 +387,11 @@ impl<S: Machine> Applier<S> {
         drop(wakes);
     }
 
-    fn next_queries(&self) -> Option<Queries> {
+    fn next_query(&self) -> Option<AnyQuery> {
         let mut waiters = self.waiters.lock();
-        let (queries, waiter) = waiters.queries.pop_front()?;
+        let (query, waiter) = waiters.queries.pop_front()?;
         waiters.current = Some(waiter);
-        Some(queries)
+        Some(query)
     }
 }
 

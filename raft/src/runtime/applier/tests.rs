@@ -84,7 +84,7 @@ fn apply(first: u64, commands: &[&'static str], waiters: Vec<(u64, Waiter)>) -> 
 
 fn query() -> (ApplyJob, Ticket<usize>) {
     let (waiter, ticket) = client();
-    (ApplyJob::Answer(Box::new(vec![()]), waiter), ticket)
+    (ApplyJob::Answer(Box::new(()), waiter), ticket)
 }
 
 #[test]
@@ -126,18 +126,6 @@ fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
     assert_eq!((to_alone.try_take(), to_query.try_take()), (Some(Outcome::Applied(4)), None));
     applier.run(&jobs, SLOW / 2).unwrap();
     assert!(to_query.try_take() == Some(Outcome::Applied(4)) && !applier.has_backlog());
-}
-
-#[test]
-fn queries_that_were_made_together_are_answered_together() {
-    let (several, mut to_many) = many::<usize>(3);
-    let (one, mut to_one) = client();
-    let jobs =
-        [ApplyJob::Answer(Box::new(vec![(), (), ()]), several), ApplyJob::Answer(Box::new(vec![()]), one)];
-    let report = applier().run_all(jobs).unwrap();
-    assert_eq!(report.answers, 4);
-    assert_eq!(to_many.try_take(), Some(Outcome::Applied(vec![0, 0, 0])));
-    assert_eq!(to_one.try_take(), Some(Outcome::Applied(0)));
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl Driver {
     /// unless it [stores its state itself](Machine::is_durable) and that contains as much.
     ///
     /// # Errors
-    /// [`StartError`] if the options or the configuration are not valid, or the storage cannot be read or is
+    /// [`StartError`] if the configuration is not valid, or the storage cannot be read or is
     /// inconsistent.
     ///
     /// # Panics
@@ -91,7 +91,6 @@ impl Driver {
         storage: &impl StorageWriter,
         conditions: Conditions,
     ) -> Result<(Self, Applier<S>), StartError> {
-        options.validate()?;
         let (log, context) = (storage.reader(), Context::new(&config, options, conditions));
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);

@@ -139,18 +139,13 @@ impl PendingProposals {
     /// Handles the leader's answer to a forwarded proposal.
     pub(crate) fn on_forward(&mut self, forward: Forward, leader: Option<NodeId>, now: u64) {
         let Some((_, client)) = self.forwarded.remove(&forward.id) else { return };
-        match forward.outcome {
-            ForwardOutcome::Appended(id) => self.wait_for_entries(id, client, now),
-            ForwardOutcome::Refused => {
-                client.fail(Outcome::refused(RefusalReason::RefusedByLeader, leader));
-            }
-            ForwardOutcome::StorageFull => {
-                client.fail(Outcome::refused(RefusalReason::StorageFull, leader));
-            }
-            ForwardOutcome::Unknown => {
-                client.fail(Outcome::Unknown(UnknownReason::ForwardUnanswered));
-            }
-        }
+        let outcome = match forward.outcome {
+            ForwardOutcome::Appended(id) => return self.wait_for_entries(id, client, now),
+            ForwardOutcome::Refused => Outcome::refused(RefusalReason::RefusedByLeader, leader),
+            ForwardOutcome::StorageFull => Outcome::refused(RefusalReason::StorageFull, leader),
+            ForwardOutcome::Unknown => Outcome::Unknown(UnknownReason::ForwardUnanswered),
+        };
+        client.fail(outcome);
     }
 
     /// Handles committed entries, which will be applied next. Calls `found` for each client with entries in `run`, so

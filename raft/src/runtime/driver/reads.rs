@@ -9,7 +9,7 @@ use super::{context::Context, dispatch::Dispatch};
 use crate::{
     consensus::{self, LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome},
     runtime::{
-        applier::{ApplyJob, Queries},
+        applier::{AnyQuery, ApplyJob},
         request::{
             batch::Waiter,
             consistency::Consistency,
@@ -18,10 +18,10 @@ use crate::{
     },
 };
 
-/// One or more queries that a client has made together, or its request for an [export](crate::Handle::export).
+/// The query of a client, or its request for an [export](crate::Handle::export).
 pub(crate) struct Read {
     /// `None` for an export.
-    pub(crate) queries: Option<Queries>,
+    pub(crate) query: Option<AnyQuery>,
     pub(crate) consistency: Consistency,
     pub(crate) waiter: Waiter,
 }
@@ -77,7 +77,7 @@ impl Reads {
             return read.waiter.fail(Outcome::refused(RefusalReason::Busy, leader));
         }
         let stage = Stage::first(read.consistency);
-        self.waiting += read.waiter.count();
+        self.waiting += 1;
         self.is_time_to_ask |= matches!(stage, Stage::Unasked { .. });
         self.stages.entry(stage).or_default().push((read, context.now() + context.request_timeout()));
     }
@@ -136,18 +136,17 @@ impl Reads {
             self.stages.first_entry().filter(|stage| *stage.key() <= Stage::At(last.index))
         {
             for (read, deadline) in stage.remove() {
-                if read.queries.is_none() && awaits_restore {
+                if read.query.is_none() && awaits_restore {
                     self.stages.entry(Stage::At(last.index.next())).or_default().push((read, deadline));
                     continue;
                 }
-                let Read { queries, consistency, waiter } = read;
-                (self.waiting, self.dispatched) =
-                    (self.waiting - waiter.count(), self.dispatched + waiter.count());
-                dispatch.jobs.push(match queries {
-                    Some(queries) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
-                        ApplyJob::AnswerFirst(queries, waiter)
+                let Read { query, consistency, waiter } = read;
+                (self.waiting, self.dispatched) = (self.waiting - 1, self.dispatched + 1);
+                dispatch.jobs.push(match query {
+                    Some(query) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
+                        ApplyJob::AnswerFirst(query, waiter)
                     }
-                    Some(queries) => ApplyJob::Answer(queries, waiter),
+                    Some(query) => ApplyJob::Answer(query, waiter),
                     None => ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter },
                 });
             }
@@ -165,14 +164,14 @@ impl Reads {
                 reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
             }
             for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
-                self.waiting -= read.waiter.count();
+                self.waiting -= 1;
                 read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
             }
             !reads.is_empty()
         });
         debug_assert_eq!(
             self.waiting,
-            self.stages.values().flatten().map(|(read, _)| read.waiter.count()).sum::<usize>(),
+            self.stages.values().flatten().count(),
             "`waiting` counts the reads of all stages"
         );
         self.ask_again();

@@ -3,7 +3,7 @@
 mod membership;
 pub(crate) mod status_changes;
 
-use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{any::Any, fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -104,17 +104,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
-        self.query_batch(vec![query], consistency, Outcomes::only)
-    }
-
-    /// Makes many queries at once, each as with [`query_at`](Self::query_at). One ticket returns all answers, in the
-    /// order of the queries. This is cheaper than many calls.
-    pub fn query_all(
-        &self,
-        queries: impl IntoIterator<Item = S::Query>,
-        consistency: Consistency,
-    ) -> Ticket<Vec<S::Answer>> {
-        self.query_batch(queries.into_iter().collect(), consistency, Outcomes::all)
+        self.query_any(query, consistency)
     }
 }
 
@@ -206,20 +196,15 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// `Q` and `T` must be the types of its queries and answers.
-    pub(crate) fn query_batch<Q: Send + 'static, T: Send + 'static, R: Send + 'static>(
+    /// `T` must be the type of the answers of the state machine, and `query` one of its queries.
+    pub(crate) fn query_any<T: Send + 'static>(
         &self,
-        queries: Vec<Q>,
+        query: impl Any + Send,
         consistency: Consistency,
-        convert: fn(Outcomes<T>) -> Outcome<R>,
-    ) -> Ticket<R> {
-        let (waiter, ticket) = self.waiter(queries.len(), |metrics| &metrics.queries, convert);
+    ) -> Ticket<T> {
+        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
         if let Some(waiter) = waiter {
-            self.shared.request(Request::Read(Read {
-                queries: Some(Box::new(queries)),
-                consistency,
-                waiter,
-            }));
+            self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
         }
         ticket
     }
@@ -261,7 +246,7 @@ impl<S> Handle<S> {
     pub(crate) fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
         let (completion, ticket) = self.ticket();
         let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
-        self.shared.request(Request::Read(Read { queries: None, consistency, waiter }));
+        self.shared.request(Request::Read(Read { query: None, consistency, waiter }));
         ticket
     }
 

@@ -145,7 +145,7 @@ impl Bench {
     /// Sets the clock, and iterates until the loop would wait.
     pub(crate) fn run_at(&mut self, now: Duration) {
         self.main_loop.clock.now.set(now);
-        while !self.main_loop.events.is_empty() || self.main_loop.time_to_wait().is_zero() {
+        while self.main_loop.events.len() > 0 || self.main_loop.time_to_wait().is_zero() {
             self.iterate();
         }
     }

@@ -1,7 +1,6 @@
 //! Runs the failure detector of a server: sends its server heartbeats, and passes on those that arrive.
 
 use std::{
-    convert::Infallible,
     io,
     sync::{Arc, Weak},
     time::Duration,
@@ -9,10 +8,7 @@ use std::{
 
 use crate::{
     consensus::NodeId,
-    env::{
-        channel::{Receiver, RecvTimeoutError, Sender, bounded},
-        thread,
-    },
+    env::thread,
     runtime::{
         clock::{Clock as _, SystemClock},
         event::{Control, LoopSender},
@@ -22,14 +18,15 @@ use crate::{
         },
     },
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+    util::latch::LatchGuard,
 };
 
 /// Watches other servers for the nodes of this one. The thread ends when this is dropped.
 pub(crate) struct HeartbeatThread {
     registry: Arc<Registry<LoopSender>>,
     clock: SystemClock,
-    /// Closed when this is dropped, which ends the thread.
-    _alive: Sender<Infallible>,
+    /// Dropping this ends the thread.
+    _alive: LatchGuard,
 }
 
 impl HeartbeatThread {
@@ -44,7 +41,7 @@ impl HeartbeatThread {
         interval: Duration,
         timeout: Duration,
     ) -> io::Result<Arc<Self>> {
-        let (alive, end) = bounded(0);
+        let (alive, end) = LatchGuard::new();
         let detector =
             FailureDetector::new(transport.map_or(0, HeartbeatTransport::boot_id), timeout, clock.now());
         let heartbeat_thread = Arc::new(Self { registry: Registry::new(detector), clock, _alive: alive });
@@ -52,7 +49,13 @@ impl HeartbeatThread {
         if let Some(transport) = &transport {
             transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }
-        let run = move || run(&own, transport.as_ref(), interval, &end);
+        let run = move || {
+            while !end.wait(interval)
+                && let Some(own) = own.upgrade()
+            {
+                own.turn(transport.as_ref());
+            }
+        };
         thread::spawn("quorate-heartbeat", run)?;
         Ok(heartbeat_thread)
     }
@@ -77,19 +80,6 @@ impl HeartbeatThread {
 impl SignalSink for LoopSender {
     fn call(&self, call: QuiesceSignal) {
         self.control(Control::Quiesce(call));
-    }
-}
-
-/// Takes a turn in every interval, until the heartbeat thread is dropped.
-fn run(
-    heartbeat_thread: &Weak<HeartbeatThread>,
-    transport: Option<&impl HeartbeatTransport>,
-    interval: Duration,
-    end: &Receiver<Infallible>,
-) {
-    while let Err(RecvTimeoutError::Timeout) = end.recv_timeout(interval) {
-        let Some(heartbeat_thread) = heartbeat_thread.upgrade() else { return };
-        heartbeat_thread.turn(transport);
     }
 }
 

@@ -18,8 +18,8 @@ pub(super) struct Peer {
     heard: Option<LastHeartbeat>,
     /// The number of the last server heartbeat that was sent to it.
     sent: u64,
-    /// The news for this server: the latest for each group.
-    updates: BTreeMap<GroupId, GroupUpdate>,
+    /// The news for this server: the latest for each group. Without a notice, the group is awake.
+    updates: BTreeMap<GroupId, Option<QuiesceNotice>>,
     /// The group to continue with, if there is too much for one server heartbeat.
     next_group: GroupId,
 }
@@ -37,12 +37,6 @@ struct LastHeartbeat {
     boot_id: u64,
     number: u64,
     at: Duration,
-}
-
-/// News about a group.
-enum GroupUpdate {
-    Quiesced(QuiesceNotice),
-    Awake,
 }
 
 impl Peer {
@@ -100,11 +94,11 @@ impl Peer {
     }
 
     pub(super) fn announce_quiesced(&mut self, notice: QuiesceNotice) {
-        self.updates.insert(notice.group, GroupUpdate::Quiesced(notice));
+        self.updates.insert(notice.group, Some(notice));
     }
 
     pub(super) fn announce_awake(&mut self, group: GroupId) {
-        self.updates.insert(group, GroupUpdate::Awake);
+        self.updates.insert(group, None);
     }
 
     pub(super) fn next_heartbeat(&mut self, boot_id: u64) -> ServerHeartbeat {
@@ -112,8 +106,8 @@ impl Peer {
         let mut heartbeat = ServerHeartbeat { boot_id, number: self.sent, ..ServerHeartbeat::default() };
         for _ in 0..UPDATES_MAX {
             match self.next_update() {
-                Some((_, GroupUpdate::Quiesced(notice))) => heartbeat.quiesced.push(notice),
-                Some((group, GroupUpdate::Awake)) => heartbeat.awake.push(group),
+                Some((_, Some(notice))) => heartbeat.quiesced.push(notice),
+                Some((group, None)) => heartbeat.awake.push(group),
                 None => break,
             }
         }
@@ -121,7 +115,7 @@ impl Peer {
     }
 
     /// Takes the news of the next group in turn, so that no group has to wait for ever.
-    fn next_update(&mut self) -> Option<(GroupId, GroupUpdate)> {
+    fn next_update(&mut self) -> Option<(GroupId, Option<QuiesceNotice>)> {
         let group =
             *self.updates.range(self.next_group..).next().or_else(|| self.updates.first_key_value())?.0;
         self.next_group = GroupId(group.0.wrapping_add(1));

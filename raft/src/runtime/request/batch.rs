@@ -1,4 +1,4 @@
-//! A batch: one or more commands or queries that a client has made together, and that share one ticket.
+//! A batch: the commands that a client has proposed together, or a single query. They share one ticket.
 
 use std::{any::Any, convert::Infallible, ops::Range, sync::Arc};
 

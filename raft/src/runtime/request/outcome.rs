@@ -178,14 +178,8 @@ impl<T> Outcome<T> {
 
     /// Applies `change` to the response, if there is one.
     pub(crate) fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
-        self.and_then(|response| Outcome::Applied(change(response)))
-    }
-
-    /// Returns what `next` makes of the response, if there is one. Otherwise returns the refusal or the unknown
-    /// outcome.
-    pub(crate) fn and_then<U>(self, next: impl FnOnce(T) -> Outcome<U>) -> Outcome<U> {
         match self {
-            Self::Applied(response) => next(response),
+            Self::Applied(response) => Outcome::Applied(change(response)),
             Self::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
             Self::Unknown(reason) => Outcome::Unknown(reason),
         }

@@ -350,6 +350,15 @@ impl TcpTransport {
         self.running.0.predecessors.write().insert(cluster);
     }
 
+    /// Returns how many file descriptors are left for the clients of a server: the limit of the process (`ulimit -n`),
+    /// without the maximum that this transport and a log need.
+    pub(crate) fn free_descriptors(&self) -> usize {
+        // For the log's files, for snapshots, and for what every process has open.
+        const OTHER_DESCRIPTORS: usize = 64;
+        let max = max_descriptors().map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
+        max.saturating_sub(self.running.0.options.max_descriptors()).saturating_sub(OTHER_DESCRIPTORS)
+    }
+
     /// Returns the sender with which to start the node.
     #[must_use]
     pub fn sender(&self) -> TcpSender {

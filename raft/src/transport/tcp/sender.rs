@@ -74,10 +74,6 @@ impl Transport for TcpSender {
     fn group(&self) -> GroupId {
         self.group
     }
-
-    fn max_descriptors(&self) -> usize {
-        self.shared.options.max_descriptors()
-    }
 }
 
 /// Drops a message whose receiver has no known address.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{
-    Consistency, Envelope, Inbox as _, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
+    Envelope, Inbox as _, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
     runtime::{RefusalReason, UnknownReason},
 };
 
@@ -35,7 +35,7 @@ fn commands_through_leader_and_follower_are_applied_once_on_every_node() {
 }
 
 #[test]
-fn many_commands_and_many_queries_have_one_ticket_each() {
+fn many_commands_have_one_ticket() {
     let cluster = Cluster::start(3, options());
     for node in [cluster.leader(), cluster.follower()] {
         let handle = cluster.handle(node);
@@ -43,10 +43,6 @@ fn many_commands_and_many_queries_have_one_ticket_each() {
         eventually("the commands are applied", || {
             let commands = (0..100).map(|number| number.to_string());
             outcome(handle.propose_all(commands)).applied().filter(|responses| responses.len() == 100)
-        });
-        eventually("the queries are answered", || {
-            let answers = outcome(handle.query_all([(), ()], Consistency::Linearizable)).applied();
-            answers.filter(|answers| answers.len() == 2 && answers[0].len() >= 100)
         });
     }
 }

@@ -10,46 +10,26 @@ use std::{
 
 use crate::consensus::SnapshotWriter;
 
-/// Cancels the writing of a snapshot. Its next write then returns an error. Clones cancel the same snapshot.
-#[derive(Clone, Default)]
-pub(crate) struct Cancellation {
-    is_cancelled: Arc<AtomicBool>,
+/// Wraps `write`, so that its next write returns an error once `is_cancelled` is set.
+pub(super) fn cancellable(write: SnapshotWriter, is_cancelled: Arc<AtomicBool>) -> SnapshotWriter {
+    Box::new(move |output| write(&mut Cancellable { output, is_cancelled: &is_cancelled }))
 }
 
 /// Writes to `output` until it is cancelled.
 struct Cancellable<'a> {
     output: &'a mut dyn Write,
-    cancellation: &'a Cancellation,
-}
-
-impl Cancellation {
-    pub(crate) fn cancel(&self) {
-        self.is_cancelled.store(true, Ordering::Relaxed);
-    }
-
-    /// Wraps `write`, so that this can cancel it.
-    pub(crate) fn guard(self, write: SnapshotWriter) -> SnapshotWriter {
-        Box::new(move |output| write(&mut Cancellable { output, cancellation: &self }))
-    }
-}
-
-impl Cancellable<'_> {
-    fn check(&self) -> io::Result<()> {
-        if self.cancellation.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("cancelled, because the node is stopping"));
-        }
-        Ok(())
-    }
+    is_cancelled: &'a AtomicBool,
 }
 
 impl Write for Cancellable<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.check()?;
+        if self.is_cancelled.load(Ordering::Relaxed) {
+            return Err(io::Error::other("cancelled, because the node is stopping"));
+        }
         self.output.write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.check()?;
         self.output.flush()
     }
 }
@@ -60,13 +40,14 @@ mod tests {
 
     #[test]
     fn what_is_called_off_ends_at_its_next_piece() {
-        let cancellation = Cancellation::default();
-        let canceller = cancellation.clone();
-        let write = cancellation.guard(Box::new(move |output| {
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let own = Arc::clone(&is_cancelled);
+        let write: SnapshotWriter = Box::new(move |output| {
             output.write_all(b"first")?;
-            canceller.cancel();
+            own.store(true, Ordering::Relaxed);
             output.write_all(b"second")
-        }));
+        });
+        let write = cancellable(write, is_cancelled);
         let mut output = Vec::new();
         assert!(write(&mut output).is_err());
         assert_eq!(output, b"first");

@@ -3,20 +3,20 @@
 //! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it. Only one is
 //! made at a time.
 
-pub(crate) mod cancellation;
+mod cancellation;
 pub(crate) mod compaction;
 pub(crate) mod streaming;
 
 use std::{
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use slog::debug;
 
 use self::{
-    cancellation::Cancellation,
+    cancellation::cancellable,
     compaction::Compaction,
     streaming::{StreamedSnapshots, streamed},
 };
@@ -103,11 +103,11 @@ impl SnapshotPlan {
 
 impl SnapshotTask {
     /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. A panic is returned
-    /// as an error in the result.
+    /// as an error in the result. Setting `is_cancelled` makes it fail soon.
     #[must_use]
-    pub(crate) fn run(self, cancellation: Cancellation) -> SnapshotMade {
+    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> SnapshotMade {
         let Self { plan: SnapshotPlan { last, membership, saver }, write } = self;
-        let (write, is_copy) = (cancellation.guard(write), saver.is_none());
+        let (write, is_copy) = (cancellable(write, is_cancelled), saver.is_none());
         let make = || match saver {
             Some(saver) => saver.lock().save(last, membership, write).map_err(|error| {
                 // The node need not stop, as the text of this error says. The state machine may have caused it too.

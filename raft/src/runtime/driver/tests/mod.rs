@@ -10,12 +10,7 @@ use bytes::Bytes;
 use crossbeam_channel::unbounded;
 use slog::{Discard, Logger, o};
 
-use super::{
-    proposals::Proposal,
-    reads::Read,
-    snapshots::{SnapshotTask, cancellation::Cancellation},
-    *,
-};
+use super::{proposals::Proposal, reads::Read, snapshots::SnapshotTask, *};
 use crate::{
     consensus::{MemStorage, Message, Term},
     runtime::{
@@ -105,7 +100,7 @@ impl Driver {
 
     fn query(&mut self, consistency: Consistency) -> Ticket<Vec<String>> {
         let (waiter, ticket) = one();
-        let read = Read { queries: Some(Box::new(vec![()])), consistency, waiter };
+        let read = Read { query: Some(Box::new(())), consistency, waiter };
         self.reads.admit(read, self.raw.leader(), &mut self.context);
         ticket
     }
@@ -133,7 +128,7 @@ impl Driver {
     }
 
     fn make_snapshot(&mut self, task: SnapshotTask) {
-        let made = task.run(Cancellation::default());
+        let made = task.run(Arc::default());
         self.snapshots.on_made(made, &self.raw, (&mut self.writes, &self.dispatch), &mut self.context);
     }
 }
