@@ -48,15 +48,15 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
 /// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
 pub struct Group<S> {
-    route: Arc<GroupRoute>,
+    pub(super) route: Arc<GroupRoute>,
     session: Arc<Session>,
     /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
 
     pub(crate) timeout: Duration,
-    reads: ReadOptions,
+    pub(super) reads: ReadOptions,
     /// Whether all reads go to the first server that answers, and not to the leader.
-    reads_from_followers: bool,
+    pub(super) reads_from_followers: bool,
     state: PhantomData<fn() -> S>,
 }
 
@@ -176,7 +176,7 @@ impl<S: State> Group<S> {
         };
         match typed::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
             Ok(command) => self.write(command, decode),
-            Err(error) => Pending::failed(error),
+            Err(error) => Pending::new(CallError::from(error)),
         }
     }
 
@@ -192,9 +192,7 @@ impl<S: State> Group<S> {
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let command = typed::encode(command.borrow());
-        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
-            Ok(Ok(typed::decode(&reader.query(command?).await?)?))
-        })
+        Reader::start(self, |reader| async move { Ok(Ok(typed::decode(&reader.query(command?).await?)?)) })
     }
 
     /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the program learns of
@@ -231,9 +229,10 @@ impl<S: State> Group<S> {
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
         let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
-        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
-            Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?))
-        })
+        Reader::start(
+            self,
+            |reader| async move { Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?)) },
+        )
     }
 
     /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every command that any
@@ -257,9 +256,7 @@ impl<S: State> Group<S> {
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
-            reader.read::<S, T>(read).await
-        })
+        Reader::start(self, |reader| async move { reader.read::<S, T>(read).await })
     }
 
     /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can wait for a job:
@@ -299,9 +296,7 @@ impl<S: State> Group<S> {
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        Reader::start::<S, _, _>(&self.route, self.reads, self.reads_from_followers, |reader| async move {
-            reader.wait_until::<S, T>(check).await
-        })
+        Reader::start(self, |reader| async move { reader.wait_until::<S, T>(check).await })
     }
 
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group

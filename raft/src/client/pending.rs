@@ -50,13 +50,7 @@ impl<T, E> Pending<T, E> {
     }
 }
 
-impl<T> Pending<T> {
-    /// Returns a request that has failed before it was sent.
-    pub(super) fn failed(error: impl Into<CallError>) -> Self {
-        Self::new(error.into())
-    }
-}
-
+/// A request that has failed before it was sent.
 impl<T> Progress<T, Self> for CallError {
     fn wait(&mut self, _timeout: Duration) -> Result<T, Self> {
         Err(self.clone())

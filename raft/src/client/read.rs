@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::{
     connection::Preference,
+    group::Group,
     pending::{Pending, Progress},
     queries::send_alone,
     route::{Destination, GroupRoute},
@@ -50,22 +51,18 @@ type ClosureResult<T> = Result<thread::Result<T>, CallError>;
 
 impl Reader {
     /// Begins a read, which `run` implements.
-    pub(super) fn start<
-        S: State,
-        T: Send + 'static,
-        F: Future<Output = ClosureResult<T>> + Send + 'static,
-    >(
-        route: &Arc<GroupRoute>,
-        options: ReadOptions,
-        from_followers: bool,
+    pub(super) fn start<S: State, T: Send + 'static, F>(
+        group: &Group<S>,
         run: impl FnOnce(Arc<Self>) -> F,
-    ) -> Pending<T> {
-        let is_serial = !options.in_background && !S::IS_ON_DISK;
+    ) -> Pending<T>
+    where
+        F: Future<Output = ClosureResult<T>> + Send + 'static,
+    {
         let reader = Arc::new(Self {
-            route: Arc::clone(route),
-            options,
-            from_followers,
-            is_serial,
+            route: Arc::clone(&group.route),
+            options: group.reads,
+            from_followers: group.reads_from_followers,
+            is_serial: !group.reads.in_background && !S::IS_ON_DISK,
             last_error: Mutex::new(None),
         });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));

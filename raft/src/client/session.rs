@@ -22,9 +22,7 @@ use bytes::Bytes;
 
 use crate::{
     env::{
-        Instant,
-        channel::{Receiver, Sender, bounded},
-        random_u64,
+        Instant, random_u64,
         sync::{Mutex, MutexGuard, unlocked},
     },
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
@@ -32,7 +30,10 @@ use crate::{
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
     task::{block_on_timeout, wake_after},
     typed::CallError,
-    util::backoff::Backoff,
+    util::{
+        backoff::Backoff,
+        latch::{Ended, LatchGuard},
+    },
 };
 
 /// The first and the longest pause. The first is shorter than an election, and long enough for a short overload to pass.
@@ -93,7 +94,7 @@ struct SessionQueue {
     route: Arc<dyn Route>,
     options: SessionOptions,
     /// See [`CloseBarrier`].
-    barrier: Weak<Sender<()>>,
+    barrier: Weak<LatchGuard>,
     state: Mutex<SessionState>,
 }
 
@@ -550,14 +551,14 @@ impl SessionState {
 /// When this is dropped, it waits until the cluster has answered the requests that close its sessions. Without it, a process
 /// that exits right after its last call would leave its sessions open.
 pub(super) struct CloseBarrier {
-    /// Each of these requests holds a reference. Nothing is ever sent.
-    token: Option<Arc<Sender<()>>>,
-    ended: Receiver<()>,
+    /// Each of these requests holds a reference.
+    token: Option<Arc<LatchGuard>>,
+    ended: Ended,
 }
 
 impl CloseBarrier {
     pub(super) fn new() -> Self {
-        let (token, ended) = bounded(1);
+        let (token, ended) = LatchGuard::new();
         Self { token: Some(Arc::new(token)), ended }
     }
 }
@@ -567,7 +568,7 @@ impl Drop for CloseBarrier {
         self.token = None;
         // A closure of the user may own a client, and be dropped by a thread of its node.
         if !ThreadRole::is_any() {
-            let _disconnected = self.ended.recv_timeout(CLOSE_TIMEOUT);
+            self.ended.wait(CLOSE_TIMEOUT);
         }
     }
 }

@@ -6,7 +6,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fs,
+    io::{self, Read as _, Write as _},
     os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, Weak},
@@ -164,38 +165,16 @@ pub trait File: Send + Sync {
     ///
     /// # Errors
     /// Returns [`io::ErrorKind::UnexpectedEof`] if the file is too short, or another error of the operating system.
-    fn read_exact_at(&self, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
-        while !buffer.is_empty() {
-            match self.read_at(buffer, offset) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => {
-                    buffer = buffer.get_mut(count..).unwrap_or_default();
-                    offset += count as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        super::fs::File::at(self, offset).read_exact(buffer)
     }
 
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
     /// Returns the operating system's error. After that, the contents of this part of the file are undefined.
-    fn write_all_at(&self, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-        while !bytes.is_empty() {
-            match self.write_at(bytes, offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => {
-                    bytes = bytes.get(count..).unwrap_or_default();
-                    offset += count as u64;
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        super::fs::File::at(self, offset).write_all(bytes)
     }
 
     /// Makes the contents durable, and the size if it has changed.
@@ -244,18 +223,13 @@ pub(crate) fn sync_directories_above(
     files: &dyn FileSystem,
     directory: &Path,
 ) -> Result<(), (PathBuf, io::Error)> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     for above in directory.ancestors().skip(1) {
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
         match files.sync_directory(above) {
-            // If this process has no permission to read a directory, it cannot have created anything in it.
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
-            // The directory is a volume, which is mounted in a read-only file system. Some of those do not support syncs.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::InvalidInput
-                ) =>
-            {
+            // If this process has no permission to read a directory, it cannot have created anything in it. Or the directory
+            // is a volume, which is mounted in a read-only file system. Some of those do not support syncs.
+            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {
                 break;
             }
             synced => synced.map_err(|error| (above.to_owned(), error))?,

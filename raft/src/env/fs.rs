@@ -6,31 +6,35 @@
 use std::{
     fs::{self, TryLockError},
     io::{self, Read, Write},
+    ops::Deref,
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
 use super::{
-    OpenMode, file_system,
+    File as _, OpenMode, file_system,
     file_system::{FILE_MODE, OsFile},
     simulated,
 };
 
 /// An open file that is read or written in order.
-pub struct File {
-    file: Box<dyn super::File>,
+pub struct File<F = Box<dyn super::File>> {
+    file: F,
     position: u64,
     _lock: Option<Box<dyn Send + Sync>>,
 }
 
-impl File {
-    fn new(file: Box<dyn super::File>) -> Self {
-        Self { file, position: 0, _lock: None }
+impl<F> File<F> {
+    /// Reads or writes an open file from `position` on.
+    pub(super) const fn at(file: F, position: u64) -> Self {
+        Self { file, position, _lock: None }
     }
+}
 
+impl File {
     /// Opens a file for reading.
     pub fn open(path: &Path) -> io::Result<Self> {
-        file_system().open(path, OpenMode::Read).map(Self::new)
+        file_system().open(path, OpenMode::Read).map(|file| Self::at(file, 0))
     }
 
     /// Creates an empty file, which replaces an existing one.
@@ -38,14 +42,14 @@ impl File {
         let files = file_system();
         match files.remove(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => files.open(path, OpenMode::CreateNew).map(Self::new),
+            _ => files.open(path, OpenMode::CreateNew).map(|file| Self::at(file, 0)),
         }
     }
 
     /// Creates an empty file, and locks it while it is open. Returns `None` if another process has locked it.
     pub fn create_locked(path: &Path) -> io::Result<Option<Self>> {
         let Some(env) = simulated() else {
-            return Ok(create_locked(path)?.map(|file| Self::new(Box::new(OsFile::new(file)))));
+            return Ok(create_locked(path)?.map(|file| Self::at(Box::new(OsFile::new(file)), 0)));
         };
         let files = env.file_system();
         let lock = match files.lock(path) {
@@ -93,7 +97,7 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
     }
 }
 
-impl Read for File {
+impl<F: Deref<Target: super::File>> Read for File<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read_at(buffer, self.position)?;
         self.position += count as u64;
@@ -101,7 +105,7 @@ impl Read for File {
     }
 }
 
-impl Write for File {
+impl<F: Deref<Target: super::File>> Write for File<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.file.write_at(bytes, self.position)?;
         self.position += count as u64;

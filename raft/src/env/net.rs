@@ -129,14 +129,6 @@ impl TcpStream {
         }))
     }
 
-    /// Returns another handle to the same connection.
-    pub fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self(match &self.0 {
-            Socket::Real(stream) => Socket::Real(stream.try_clone()?),
-            Socket::Simulated(own) => Socket::Simulated(Arc::clone(own)),
-        }))
-    }
-
     /// Returns the address of the other end.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {

@@ -55,7 +55,7 @@ mod stderr;
 #[cfg(feature = "tracing")]
 mod tracing;
 
-use slog::{Discard, o};
+use slog::{Discard, Drain as _, o};
 pub use slog::{Level, Logger};
 
 pub use self::queue::{flush, non_blocking};
@@ -76,7 +76,7 @@ pub(crate) use self::{
 ///
 /// A line contains the time in UTC, the level, the message, and the key-value pairs.
 pub fn to_stderr(least: Level) -> Logger {
-    Logger::root(Stderr { least }, o!())
+    Logger::root(Stderr.filter_level(least).ignore_res(), o!())
 }
 
 /// Returns a logger that sends messages to the subscriber of the crate `tracing`, as events with the target `quorate`.

@@ -5,31 +5,23 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use slog::{Drain, Level, Never, OwnedKVList, Record};
+use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::{pairs::Pairs, queue::logged_at};
 
-/// Writes messages whose level is `least` or more severe.
-pub(super) struct Stderr {
-    pub(super) least: Level,
-}
+/// Writes every message.
+pub(super) struct Stderr;
 
 impl Drain for Stderr {
     type Ok = ();
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
-        if self.is_enabled(record.level()) {
-            // Write the line with a single call, so that the lines of several threads or processes are not mixed.
-            let line = line(record, of_logger, UNIX_EPOCH + Duration::from_millis(logged_at()));
-            // Ignore errors, because there is no other place to report them.
-            let _written = io::stderr().lock().write_all(line.as_bytes());
-        }
+        // Write the line with a single call, so that the lines of several threads or processes are not mixed.
+        let line = line(record, of_logger, UNIX_EPOCH + Duration::from_millis(logged_at()));
+        // Ignore errors, because there is no other place to report them.
+        let _written = io::stderr().lock().write_all(line.as_bytes());
         Ok(())
-    }
-
-    fn is_enabled(&self, level: Level) -> bool {
-        level.is_at_least(self.least)
     }
 }
 

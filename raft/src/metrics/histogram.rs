@@ -19,13 +19,8 @@ pub struct Histogram {
     classes: Box<[AtomicU64]>,
     /// The sum of all measurements. For durations, it is in nanoseconds.
     sum: AtomicU64,
-    measures: Measures,
-}
-
-#[derive(Clone, Copy)]
-enum Measures {
-    Durations,
-    Counts,
+    /// The units of the classes and of the sum, as multiples of the unit that pages show.
+    units: (f64, f64),
 }
 
 impl Histogram {
@@ -37,18 +32,18 @@ impl Histogram {
     /// Creates a histogram of durations. Its smallest class is a microsecond. Pages show the durations in seconds.
     #[must_use]
     pub fn of_durations() -> Self {
-        Self::new(Measures::Durations, Self::DURATION_CLASSES)
+        Self::new((1e-6, 1e-9), Self::DURATION_CLASSES)
     }
 
     /// Creates a histogram of numbers.
     #[must_use]
     pub fn of_counts() -> Self {
-        Self::new(Measures::Counts, Self::COUNT_CLASSES)
+        Self::new((1.0, 1.0), Self::COUNT_CLASSES)
     }
 
-    fn new(measures: Measures, classes: usize) -> Self {
+    fn new(units: (f64, f64), classes: usize) -> Self {
         let classes = (0..classes).map(|_| AtomicU64::new(0)).collect();
-        Self { classes, sum: AtomicU64::new(0), measures }
+        Self { classes, sum: AtomicU64::new(0), units }
     }
 
     /// Adds a duration.
@@ -84,23 +79,15 @@ impl Histogram {
         self.classes.iter().map(|class| class.load(Ordering::Relaxed)).sum()
     }
 
-    /// Returns the sum of all measurements. For durations, it is in nanoseconds.
-    pub(crate) fn sum(&self) -> u64 {
-        self.sum.load(Ordering::Relaxed)
-    }
-
     /// Returns the contents of a histogram [of durations](Self::of_durations).
     #[must_use]
     pub fn durations(&self) -> Durations {
         let classes = self.classes.iter().map(|class| class.load(Ordering::Relaxed)).collect();
-        Durations { classes, sum_ns: self.sum() }
+        Durations { classes, sum_ns: self.sum.load(Ordering::Relaxed) }
     }
 
     pub(super) fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
-        let (size_unit, sum_unit) = match self.measures {
-            Measures::Durations => (1e-6, 1e-9),
-            Measures::Counts => (1.0, 1.0),
-        };
+        let (size_unit, sum_unit) = self.units;
         let counts = self.classes.iter().map(|class| class.load(Ordering::Relaxed));
         let mut classes: Vec<_> =
             (0..).zip(counts).map(|(power, count)| (2f64.powi(power) * size_unit, count)).collect();

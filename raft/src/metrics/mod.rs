@@ -60,15 +60,9 @@ use crate::{consensus::NodeId, env::sync::Mutex};
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The metrics of a node. Clones refer to the same node.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Metrics {
     node: NodeId,
-    sources: Sources,
-}
-
-/// The node's own metrics, and the sources that were added.
-#[derive(Clone)]
-struct Sources {
     own: Arc<dyn MetricSource>,
     added: Arc<AddedSources>,
 }
@@ -78,12 +72,12 @@ pub(crate) type AddedSources = Mutex<Vec<Arc<dyn MetricSource>>>;
 
 impl Metrics {
     pub(crate) fn new(node: NodeId, own: Arc<dyn MetricSource>, added: Arc<AddedSources>) -> Self {
-        Self { node, sources: Sources { own, added } }
+        Self { node, own, added }
     }
 
     /// Adds a source of metrics. The node's pages show it after those that were added before.
     pub fn add(&self, source: impl MetricSource) {
-        self.sources.added.lock().push(Arc::new(source));
+        self.added.lock().push(Arc::new(source));
     }
 
     /// Renders a page with the current values.
@@ -91,7 +85,7 @@ impl Metrics {
     pub fn render(&self) -> String {
         let label = (Cow::from("node"), Cow::from(self.node.to_string()));
         let mut registry = Registry::with_labels([label].into_iter());
-        registry.register_collector(Box::new(self.sources.clone()));
+        registry.register_collector(Box::new(self.clone()));
         let mut page = String::new();
         // Writing to a string cannot fail.
         let _complete = text::encode(&mut page, &registry);
@@ -99,7 +93,7 @@ impl Metrics {
     }
 }
 
-impl Collector for Sources {
+impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page::new(encoder);
         self.own.describe(&mut page);
@@ -110,8 +104,8 @@ impl Collector for Sources {
     }
 }
 
-impl fmt::Debug for Sources {
+impl fmt::Debug for Metrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sources").field("added", &self.added.lock().len()).finish_non_exhaustive()
+        f.debug_struct("Metrics").field("node", &self.node).finish_non_exhaustive()
     }
 }

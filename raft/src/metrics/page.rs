@@ -95,18 +95,6 @@ impl<'a> Page<'a> {
         self.write(name, help, MetricType::Histogram, |metric| histogram.encode(metric));
     }
 
-    /// Writes a histogram for each value of a label.
-    pub fn histograms<'h, L: Display>(
-        &mut self,
-        name: &str,
-        help: &str,
-        label: &str,
-        values: impl IntoIterator<Item = (L, &'h Histogram)>,
-    ) {
-        let encode = |metric: &mut MetricEncoder<'_>, histogram: &Histogram| histogram.encode(metric);
-        self.write_each(name, help, MetricType::Histogram, label, values, encode);
-    }
-
     /// Returns the first error of writing, if there was one.
     pub(super) fn finish(self) -> fmt::Result {
         self.result

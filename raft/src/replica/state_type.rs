@@ -2,7 +2,6 @@
 
 use std::{
     any::{Any, TypeId, type_name},
-    fmt::Write as _,
     io::Write as _,
     panic::{AssertUnwindSafe, catch_unwind},
 };
@@ -131,12 +130,7 @@ fn show<S: State>(command: &Bytes) -> String {
         let length = TEXT_BYTES + 4 - rest.len();
         is_shown.then(|| String::from_utf8_lossy(&buffer[..length]).into_owned())
     };
-    let hexadecimal = || {
-        command.iter().take(TEXT_BYTES).fold("0x".to_owned(), |mut text, byte| {
-            let _written = write!(text, "{byte:02x}");
-            text
-        })
-    };
+    let hexadecimal = || format!("0x{:x}", command.slice(..command.len().min(TEXT_BYTES)));
     // The serde implementation of the command is code of the user too.
     catch_unwind(AssertUnwindSafe(json)).ok().flatten().unwrap_or_else(hexadecimal)
 }

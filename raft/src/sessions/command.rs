@@ -1,6 +1,6 @@
 //! The commands that clients of sessions put into the log, and their encoding.
 
-use std::{fmt, mem, time::Duration};
+use std::{mem, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -32,12 +32,6 @@ pub struct SessionId {
     /// The random number in that entry. It distinguishes sessions that were opened at the same index of different logs,
     /// for example before and after a backup was restored.
     pub nonce: u64,
-}
-
-impl fmt::Display for SessionId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "session {}-{:016x}", self.index, self.nonce)
-    }
 }
 
 /// The options of a session. They are part of the command that opens it, so all nodes use the same ones.

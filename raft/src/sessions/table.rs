@@ -158,7 +158,7 @@ impl SessionTable {
                     Ok(None) => {
                         let reply = apply(command)?;
                         let is_new = self.store(session, sequence, Some(reply.clone()));
-                        assert!(is_new, "{session}: command {sequence} was applied twice");
+                        assert!(is_new, "{session:?}: command {sequence} was applied twice");
                         self.evict();
                         SessionResponse::Applied(reply)
                     }
@@ -241,9 +241,9 @@ impl SessionTable {
     fn close(&mut self, id: SessionId) -> bool {
         let Some(state) = self.sessions.get(&id) else { return false };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
-        assert!(was_to_end, "{id} has no end");
+        assert!(was_to_end, "{id:?} has no end");
         let was_used = self.last_uses.remove(&(state.used, id));
-        assert!(was_used, "{id} has no last use");
+        assert!(was_used, "{id:?} has no last use");
         state.responses.iter().for_each(|(sequence, response)| self.sizes.remove(id, *sequence, response));
         self.sessions.remove_mut(&id)
     }
@@ -342,7 +342,7 @@ impl ResponseSizes {
         self.record_bytes -= RECORD_BYTES;
         if let Some(bytes) = large_bytes(response) {
             let was_counted = self.large.remove(&(Reverse(bytes), id, sequence));
-            assert!(was_counted, "{id}: the response to command {sequence} was not counted");
+            assert!(was_counted, "{id:?}: the response to command {sequence} was not counted");
             self.large_bytes -= bytes;
         }
     }

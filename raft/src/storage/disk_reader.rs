@@ -46,11 +46,6 @@ impl DiskReader {
         self.group.state.read().hard_state
     }
 
-    /// Returns the latest snapshot, if there is one.
-    pub(crate) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        snapshot::current(&self.shared, &self.group)
-    }
-
     /// Returns the snapshot before the current one, if its file can be opened.
     pub(crate) fn previous_snapshot(&self) -> Option<Snapshot> {
         let current = self.group.state.read().mark.snapshot;
@@ -161,7 +156,7 @@ impl Storage for DiskReader {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let snapshot = self.current_snapshot();
+        let snapshot = snapshot::current(&self.shared, &self.group);
         let state = self.group.state.read();
         if state.is_snapshot_damaged() {
             Err(StorageError::Damaged(state.mark.snapshot.index))

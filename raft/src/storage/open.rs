@@ -35,7 +35,6 @@ use super::{
 use crate::{
     consensus::EntryId,
     env::{FileSystem, OpenMode, random_u64, sync_directories_above},
-    group::GroupId,
     health::Conditions,
     logging,
 };
@@ -141,7 +140,10 @@ fn recover(
         rename_again(files, &segment.path)?;
         files.sync_directory(directory).context("flush directory", directory)?;
     }
-    log_recovery(conditions.logger(), directory, &groups);
+    match groups.iter().count() {
+        0 => debug!(conditions.logger(), "created a log in {}", directory.display()),
+        count => info!(conditions.logger(), "opened the log in {}", directory.display(); "groups" => count),
+    }
     let (spares, next_number) = reusable_spares(files, listing, options.segment_bytes);
     let shared =
         Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_damage, conditions);
@@ -188,23 +190,6 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
             "discarding the incomplete write at offset {} of {path}, which is normal after a power failure; otherwise check the disk",
             end.data
         );
-    }
-}
-
-fn log_recovery(logger: &Logger, directory: &Path, groups: &Groups) {
-    let path = directory.display();
-    let count = groups.iter().count();
-    let main = groups.get(GroupId::DEFAULT).map(|log| {
-        let state = log.state.read();
-        (state.hard_state, state.base().index.next(), state.last_id())
-    });
-    match main {
-        None if count == 0 => debug!(logger, "created a log in {path}"),
-        Some((hard_state, first, last)) if count == 1 => {
-            info!(logger, "opened the log in {path}, which ends with entry {last}"; "first" => %first,
-                "term" => %hard_state.term, "commit" => %hard_state.commit);
-        }
-        _ => info!(logger, "opened the log in {path}, which contains {count} groups"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The network between the machines: connections that break, the proxy of some clients, and servers of other clusters.
 
-use std::{io, net::Shutdown, time::Duration};
+use std::{io, net::Shutdown, sync::Arc, time::Duration};
 
 use super::{api, hosts::ip, shared::Context};
 use crate::{
@@ -102,15 +102,16 @@ pub(super) fn run_proxy(context: &Context, host: usize) -> io::Result<()> {
         os::spawn("forward", move || -> io::Result<()> {
             let server =
                 TcpStream::connect_timeout(&address.ok_or(io::ErrorKind::NotFound)?, Duration::from_secs(2))?;
-            let (from, to) = (server.try_clone()?, client.try_clone()?);
-            os::spawn("forward", move || forward(from, to));
-            forward(client, server);
+            let ends = Arc::new((client, server));
+            let back = Arc::clone(&ends);
+            os::spawn("forward", move || forward(&back.1, &back.0));
+            forward(&ends.0, &ends.1);
             Ok(())
         });
     }
 }
 
-fn forward(mut from: TcpStream, mut to: TcpStream) {
+fn forward(mut from: &TcpStream, mut to: &TcpStream) {
     let _ended = io::copy(&mut from, &mut to);
     let _closed = [from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both)];
 }

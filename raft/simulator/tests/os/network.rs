@@ -3,6 +3,7 @@
 use std::{
     io::{self, ErrorKind, Read, Write},
     net::Shutdown,
+    sync::Arc,
 };
 
 use quorate_simulator::{
@@ -47,11 +48,14 @@ fn bytes_arrive_in_order_at_the_speed_of_the_link() {
     check(|os| {
         echo(&os);
         os.set_default_link(Link { bytes_per_second: 10_000, buffer_bytes: 1000, ..Link::default() });
-        let (stream, bytes) = (connect().unwrap(), (0..=250).cycle().take(30_000).collect::<Vec<u8>>());
-        let (mut writing, sent) = (stream.try_clone().unwrap(), bytes.clone());
-        spawn("writer", move || writing.write_all(&sent).and_then(|()| writing.shutdown(Shutdown::Write)));
+        let (stream, bytes) =
+            (Arc::new(connect().unwrap()), (0..=250).cycle().take(30_000).collect::<Vec<u8>>());
+        let (writing, sent) = (Arc::clone(&stream), bytes.clone());
+        spawn("writer", move || {
+            (&*writing).write_all(&sent).and_then(|()| writing.shutdown(Shutdown::Write))
+        });
         let mut received = Vec::new();
-        (&stream).read_to_end(&mut received).unwrap();
+        (&*stream).read_to_end(&mut received).unwrap();
         assert!(received == bytes && os.now() > 3 * SECOND);
     });
 }

@@ -30,7 +30,7 @@ use crate::{
 };
 
 const SNAPSHOT: FileType = FileType { magic: *b"QUORSNAP", version: 3 };
-const CHUNK_BYTES: u64 = 1 << 20;
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 const CHECKSUM_BYTES: u64 = 4;
 
 /// The file is flushed each time after this many bytes. The log uses the same disk, and its flushes have to wait for
@@ -147,11 +147,6 @@ impl SnapshotFile {
         Ok(Self { file, path: path.to_owned(), seed: owner.seed(last), start, size, membership })
     }
 
-    /// Returns a reader of the data.
-    pub(crate) fn chunks(&self) -> Chunks {
-        Chunks { file: self.clone(), next: 0, bytes: io::Cursor::default() }
-    }
-
     /// Verifies the whole file, and returns the size of its data in bytes.
     pub(crate) fn check(&self) -> Result<u64, OpenError> {
         (0..=self.size / CHUNK_BYTES).try_for_each(|number| self.chunk(number).map(drop))?;
@@ -159,7 +154,7 @@ impl SnapshotFile {
     }
 
     /// Returns the verified data of a chunk.
-    fn chunk(&self, number: u64) -> Result<Vec<u8>, OpenError> {
+    pub(super) fn chunk(&self, number: u64) -> Result<Vec<u8>, OpenError> {
         let offset = self.start + number * (CHUNK_BYTES + CHECKSUM_BYTES);
         let length = (self.size - number * CHUNK_BYTES).min(CHUNK_BYTES);
         let mut bytes = codec::read(&*self.file, &self.path, offset, length + CHECKSUM_BYTES)?;
@@ -168,28 +163,6 @@ impl SnapshotFile {
             return Err(Damage::new(&self.path, offset, what).into());
         }
         Ok(bytes)
-    }
-}
-
-/// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
-pub(crate) struct Chunks {
-    file: SnapshotFile,
-    /// The number of the next chunk.
-    next: u64,
-    /// The current chunk.
-    bytes: io::Cursor<Vec<u8>>,
-}
-
-impl Chunks {
-    /// Like [`io::Read::read`].
-    pub(crate) fn read(&mut self, buffer: &mut [u8]) -> Result<usize, OpenError> {
-        if self.bytes.position() == self.bytes.get_ref().len() as u64
-            && self.next <= self.file.size / CHUNK_BYTES
-        {
-            self.bytes = io::Cursor::new(self.file.chunk(self.next)?);
-            self.next += 1;
-        }
-        io::Read::read(&mut self.bytes, buffer).context("read", &self.file.path)
     }
 }
 

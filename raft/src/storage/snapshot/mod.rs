@@ -26,7 +26,7 @@ use crate::{
     env::OpenMode,
     group::GroupId,
 };
-use file::{Chunks, Owner, SnapshotFile, SnapshotFileWriter};
+use file::{CHUNK_BYTES, Owner, SnapshotFile, SnapshotFileWriter};
 
 /// The size of the pieces in which a snapshot is copied.
 const COPY_BYTES: usize = 256 << 10;
@@ -126,22 +126,39 @@ impl Monitor {
     }
 }
 
-/// The file of a snapshot, or a reader of it, with its monitor.
-struct Monitored<T>(T, Monitor);
+/// The file of a snapshot, with its monitor.
+#[derive(Clone)]
+struct Monitored(SnapshotFile, Monitor);
 
-impl SnapshotSource for Monitored<SnapshotFile> {
+impl SnapshotSource for Monitored {
     fn size(&self) -> u64 {
         self.0.size
     }
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        Ok(Box::new(Monitored(self.0.chunks(), self.1.clone())))
+        Ok(Box::new(Chunks { source: self.clone(), next: 0, bytes: io::Cursor::default() }))
     }
 }
 
-impl Read for Monitored<Chunks> {
+/// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
+struct Chunks {
+    source: Monitored,
+    /// The number of the next chunk.
+    next: u64,
+    /// The current chunk.
+    bytes: io::Cursor<Vec<u8>>,
+}
+
+impl Read for Chunks {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).inspect_err(|error| self.1.record(error)).map_err(io::Error::other)
+        let Monitored(file, monitor) = &self.source;
+        if self.bytes.position() == self.bytes.get_ref().len() as u64 && self.next <= file.size / CHUNK_BYTES
+        {
+            let chunk = file.chunk(self.next).inspect_err(|error| monitor.record(error));
+            self.bytes = io::Cursor::new(chunk.map_err(io::Error::other)?);
+            self.next += 1;
+        }
+        self.bytes.read(buffer)
     }
 }
 

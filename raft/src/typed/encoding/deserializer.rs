@@ -307,11 +307,6 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
             visitor.visit_enum(Variant { deserializer: entries.deserializer, has_data: true })
         })
     }
-
-    /// The same as for the serializer.
-    fn is_human_readable(&self) -> bool {
-        true
-    }
 }
 
 /// The elements of an array, or the entries of a map.

@@ -143,6 +143,8 @@ macro_rules! primitives {
     )*};
 }
 
+/// This is human readable, which is serde's default, and so is the deserializer. Types such as `IpAddr` have a compact form
+/// and a readable one. Inside `tag`, `untagged` and `flatten`, serde always expects the readable one.
 impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     type Ok = ();
     type Error = Error;
@@ -269,12 +271,6 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
         length: usize,
     ) -> Result<Container<'s, 'a>, Error> {
         self.begin_variant(variant, major::MAP, length)
-    }
-
-    /// Types such as `IpAddr` have a compact form and a readable one. Inside `tag`, `untagged` and `flatten`, serde
-    /// always expects the readable one.
-    fn is_human_readable(&self) -> bool {
-        true
     }
 }
 

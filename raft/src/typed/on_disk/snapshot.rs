@@ -8,7 +8,6 @@
 //! Numbers have 8 bytes, and are little-endian.
 
 use std::{
-    fmt,
     io::{self, Read, Write},
     path::Path,
 };
@@ -175,13 +174,4 @@ fn read_number(input: &mut dyn Read) -> io::Result<u64> {
     let mut bytes = [0; 8];
     input.read_exact(&mut bytes)?;
     Ok(u64::from_le_bytes(bytes))
-}
-
-impl fmt::Debug for SnapshotFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotFile")
-            .field("name", &self.name)
-            .field("size", &self.size)
-            .finish_non_exhaustive()
-    }
 }

@@ -168,7 +168,7 @@ struct Own(Histogram);
 impl MetricSource for Own {
     fn describe(&self, page: &mut Rendering<'_>) {
         page.counter("shop_orders", "Orders taken", 3);
-        page.histograms("shop_order_items", "Items of an order", "country", [("no", &self.0)]);
+        page.histogram("shop_order_items", "Items of an order", &self.0);
     }
 }
 
@@ -181,8 +181,8 @@ fn what_others_measure_stands_on_the_same_page() {
     node.handle().metrics().add(Own(items));
     let text = node.handle().metrics().render();
     assert!(text.contains("# TYPE shop_orders counter\nshop_orders_total{node=\"n7\"} 3\n"), "{text}");
-    assert!(text.contains("shop_order_items_bucket{node=\"n7\",le=\"4.0\",country=\"no\"} 1\n"), "{text}");
-    assert!(text.contains("shop_order_items_bucket{node=\"n7\",le=\"+Inf\",country=\"no\"} 1\n"), "{text}");
+    assert!(text.contains("shop_order_items_bucket{node=\"n7\",le=\"4.0\"} 1\n"), "{text}");
+    assert!(text.contains("shop_order_items_bucket{node=\"n7\",le=\"+Inf\"} 1\n"), "{text}");
     assert!(text.ends_with("# EOF\n"), "{text}");
 }
 
