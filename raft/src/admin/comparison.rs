@@ -13,7 +13,7 @@ use crate::{
     client::{RpcError, value_in},
     env::Instant,
     group::{GroupId, describe_group},
-    protocol::AdminRequest,
+    protocol::{AdminRequest, StateHash},
     task::sleep,
     util::backoff::Backoff,
 };
@@ -47,25 +47,6 @@ pub struct Comparison {
     pub states: Vec<Vec<NodeId>>,
     /// The servers whose replicas were not compared, each with the reason.
     pub unchecked: BTreeMap<NodeId, String>,
-}
-
-/// What a replica has made of the `Digest` entry at `index`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct ReplicaDigest {
-    pub(crate) index: u64,
-    /// The hash, or why there is none. `None` while it is being computed.
-    pub(crate) result: Option<Result<StateHash, String>>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct StateHash {
-    pub(crate) value: u64,
-    /// Identifies the executable and the type of the state.
-    pub(crate) program: u64,
-    /// The latest version of the state that the program supports.
-    pub(crate) version: u32,
-    /// A hash of the names and types of the state's fields.
-    pub(crate) layout: u64,
 }
 
 /// The status of each replica, or why there is none.

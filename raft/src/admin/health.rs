@@ -107,10 +107,15 @@ impl fmt::Display for Health {
 fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String> {
     let mut messages: Vec<(String, Vec<String>)> = Vec::new();
     for ServerStatus { id, conditions, .. } in status.servers.values() {
-        // About a server that does not answer, it is enough to know that the leader misses it too.
-        let is_consequence = |it: &Condition| {
-            it.kind != Kind::MemberSilent
-                && it.server.is_some_and(|other| status.unreachable.contains_key(&other))
+        // About a server that does not answer, it is enough to know that the leader misses it too. And advice about its disk
+        // would mislead if it refuses the log of the leader.
+        let is_consequence = |it: &Condition| match it.server.map(|other| status.servers.get(&other)) {
+            Some(None) => it.kind != Kind::MemberSilent,
+            Some(Some(other)) => {
+                it.kind == Kind::FollowerBehind
+                    && other.conditions.iter().any(|own| own.kind == Kind::LogDiverged)
+            }
+            None => false,
         };
         // The metadata and the main group have the same servers, so they often have the same problem.
         let is_repeated = |it: &Condition| {

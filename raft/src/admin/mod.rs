@@ -56,7 +56,6 @@ pub use self::{
     status::{ClusterStatus, Event, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
 };
 pub(crate) use self::{
-    comparison::{ReplicaDigest, StateHash},
     health::{Impairment, Voters},
     operation::{BlockedOn, refused, spawn as spawn_operation},
     requests::LocalServer,

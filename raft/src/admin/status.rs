@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Comparison, Condition, ConditionKind, Failure, Health, MemberStatus, ReplicaDigest, ReplicaRole, Severity,
+use super::{Comparison, Condition, ConditionKind, Failure, Health, MemberStatus, ReplicaRole, Severity};
+use crate::{
+    NodeId, client::RpcError, group::GroupId, protocol::ReplicaDigest, runtime::Totals, util::hexadecimal,
 };
-use crate::{NodeId, client::RpcError, group::GroupId, runtime::Totals, util::hexadecimal};
 
 /// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns it, and
 /// `quorate status --json` prints it.

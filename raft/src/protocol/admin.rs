@@ -67,3 +67,22 @@ pub(crate) enum AdminCommand {
     /// Makes this voter a learner.
     Demote(NodeId),
 }
+
+/// What a replica has made of the `Digest` entry at `index`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaDigest {
+    pub(crate) index: u64,
+    /// The hash, or why there is none. `None` while it is being computed.
+    pub(crate) result: Option<Result<StateHash, String>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StateHash {
+    pub(crate) value: u64,
+    /// Identifies the executable and the type of the state.
+    pub(crate) program: u64,
+    /// The latest version of the state that the program supports.
+    pub(crate) version: u32,
+    /// A hash of the names and types of the state's fields.
+    pub(crate) layout: u64,
+}

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use self::{
-    admin::{AdminCommand, AdminRequest},
+    admin::{AdminCommand, AdminRequest, ReplicaDigest, StateHash},
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
     group::{GroupRequest, Read, ReadResult, Replies, Routing, reply_size},
     peer::{BootstrapState, Located, LogSummaries, PeerRequest, ReplicaSummary, VersionSupport},

@@ -13,9 +13,9 @@ use std::{
 use super::state_type::StateType;
 use crate::{
     LogIndex,
-    admin::{ReplicaDigest, StateHash},
     env::{self, Instant, sync::Mutex},
     group::GroupId,
+    protocol::{ReplicaDigest, StateHash},
     storage::checksum,
     typed::UserState,
     util::{blocking_pool::BlockingPool, millis},

@@ -167,7 +167,7 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
     match request.split_once(' ') {
         Some(("remove", address)) => println!("{}", removal(server, address)),
         Some(("transfer", address)) => {
-            println!("{}", outcome(&mut server.admin().group("main").transfer(address)))
+            println!("{}", outcome(&mut server.admin().group("main").transfer(address)));
         }
         Some(("backup", file)) => println!("{}", outcome(&mut server.admin().backup(file))),
         Some(("start", name)) => println!("{}", start_group(server, name)),

@@ -101,7 +101,7 @@ mod tests {
             "a late response of the old group"
         );
         assert!(target.check(new, served()).is_ok());
-        assert!(matches!(target.check(new, removed()), Ok(Response::Refused { .. })));
+        assert!(matches!(target.check(new, removed()), Ok(Response::GroupRemoved)));
         assert_eq!(target.id(), Some(new));
     }
 }

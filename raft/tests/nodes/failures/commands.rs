@@ -90,7 +90,7 @@ fn other_groups_go_on_and_all_of_it_survives_a_restart() {
     assert_eq!(failure_of(&named[1]).group, "named");
     let failed =
         servers[1].server_status().failures.into_iter().map(|failure| (failure.group, failure.index));
-    assert_eq!(Vec::from_iter(failed), [(String::new(), in_main), ("named".to_owned(), in_named)]);
+    assert_eq!(Vec::from_iter(failed), [("main".to_owned(), in_main), ("named".to_owned(), in_named)]);
 
     site.skip("named", in_named).unwrap();
     assert_eq!(named.each_ref().map(numbers), [[1, 2]; 3].map(Vec::from));

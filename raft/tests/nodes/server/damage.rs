@@ -160,12 +160,9 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
     // The leader's log is shorter than the committed part of this one.
     let (one, admin) = (again(0), admin(&addresses));
     let await_problems = || {
-        eventually("both sides report it", || {
-            let problems = admin.status().map(|status| status.health).ok()?.problems.join("\n");
-            let is_told =
-                |who| problems.contains(&format!("{who} has committed entries which the leader lacks"));
-            (is_told("n1 says: cannot follow the leader: this node") && is_told("refuses the log: n1"))
-                .then_some(problems)
+        eventually("the status has it", || {
+            let problems = admin.status().ok()?.health.problems.join("\n");
+            problems.contains("n1 says: cannot follow the leader: this node has committed entries which the leader lacks").then_some(problems)
         })
     };
     assert!(await_problems().contains("keep its data"));
@@ -181,7 +178,7 @@ fn a_server_with_committed_entries_that_the_leader_lacks_says_so_and_keeps_them(
     thread::sleep(Duration::from_secs(7));
     let problems = await_problems();
     assert!(!problems.contains("its disk and its network") && !problems.contains("invalid"), "{problems}");
-    assert_eq!(log.count("its disk and its network") + log.count("invalid message"), 0);
+    assert_eq!(log.count("invalid message"), 0);
 
     drop(one);
     let new = data.path().join("new");

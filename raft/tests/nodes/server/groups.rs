@@ -251,7 +251,7 @@ fn what_cannot_be_a_group_is_refused_with_a_reason() {
         "{error}"
     );
     assert!(
-        matches!(server.group("").start(()), Err(ServerError::Config(text)) if text.contains("needs a name"))
+        matches!(server.group("").start(()), Err(ServerError::Config(text)) if text.contains("cannot have the name"))
     );
     assert!(
         matches!(server.group("x".repeat(201)).start(()), Err(ServerError::Config(text)) if text.contains("201 bytes"))

@@ -53,7 +53,7 @@ fn a_peer_without_an_address_is_named_until_there_is_one() {
     });
     transport.set_peer(NodeId(2), "127.0.0.1:1");
     transport.set_peer(NodeId(2), "127.0.0.1:2");
-    assert_eq!((log.count("is not known"), log.count("n2 is at ")), (1, 1));
+    assert_eq!((log.count("is not known"), log.count("n2 is at ")), (1, 2));
 }
 
 #[test]

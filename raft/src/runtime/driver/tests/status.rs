@@ -35,7 +35,7 @@ fn a_follower_shows_what_it_knows() {
         status.to_string(),
         "\
 n2 (follower, term 1): log up to 2, committed 2, applied 2
-  n1: leader,  heard 0 ms ago
+  n1: leader, heard 0 ms ago
   n2: follower
   n3: follower"
     );

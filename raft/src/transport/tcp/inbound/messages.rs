@@ -61,7 +61,7 @@ fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
     if !shared.threads.are_stopping() {
         let from = socket.peer_addr().map_or_else(|_| "unknown".to_owned(), |address| address.to_string());
         let name = format!("caller_refused_{}", reason.name());
-event!(shared.conditions.after(reason.delay()), &name, "refused a connection from {from}: {error}"; "times" => count);
+        event!(shared.conditions.after(reason.delay()), &name, "refused a connection from {from}: {error}"; "times" => count);
     }
 }
 

@@ -229,9 +229,9 @@ fn an_operator_is_served_when_greedy_clients_have_all_connections() {
     };
     let _greedy: Vec<_> = (0..12).map(begin).collect();
     let mut operator = RawClient::connect(&setup.address, &TcpOptions::default(), PATIENCE).unwrap();
-    operator.send(0, &[1, 3]).unwrap();
+    operator.send(0, &[1, 2, 0]).unwrap();
     assert!(
-        matches!(operator.receive().unwrap().1, Verdict::Served(response) if response.starts_with("Report"))
+        matches!(operator.receive().unwrap().1, Verdict::Served(response) if response.starts_with("Value"))
     );
 }
 

@@ -17,7 +17,8 @@ const RESPONSE: u8 = 12;
 /// The kinds of responses that the tests wait for: the second byte of each.
 const APPLIED: u8 = 0;
 const READ: u8 = 1;
-const REFUSED: u8 = 3;
+
+const NO_REPLICA: u8 = 14;
 const NOT_UNDERSTOOD: u8 = 6;
 
 /// A linearizable read of the whole state of the main group.
@@ -143,9 +144,9 @@ fn a_server_without_a_replica_forwards_a_request_unless_it_was_forwarded_already
     orders.unwrap().with_timeout(PATIENCE).call(add("a")).unwrap();
     wait_until("the first server knows the group", || !servers[0].groups().is_empty());
     let mut connection = connect(&addresses[0]);
-    // These are the requests 0 and 12, with a linearizable read of the whole state of group 2.
-    for (kind, expected) in [(0, READ), (12, REFUSED)] {
-        connection.write_all(&request(0, &[1, kind, 2, 1, 1, 2, 0, 0])).unwrap();
+    // These are the requests for a group and for a forwarded one, with a linearizable read of the whole state of group 2.
+    for (kind, expected) in [(&[1, 0][..], READ), (&[1, 3, 4], NO_REPLICA)] {
+        connection.write_all(&request(0, &[kind, &[2, 1, 1, 2, 0, 0]].concat())).unwrap();
         assert_eq!(answer(&mut connection).unwrap()[1], expected);
     }
 }
