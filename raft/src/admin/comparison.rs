@@ -78,6 +78,18 @@ impl ReplicaStatus {
 }
 
 impl Admin {
+    /// Asks these servers for the statuses of their replicas of a group.
+    pub(crate) async fn replicas(&self, servers: BTreeMap<NodeId, String>, group: GroupId) -> Replicas {
+        let mut replicas: Replicas = self.ask_all(servers, &AdminRequest::ReplicaStatus(group)).await;
+        // Another server may have got the address meanwhile.
+        for (server, answer) in &mut replicas {
+            if answer.as_ref().is_ok_and(|replica| replica.server != *server) {
+                *answer = Err(RpcError::NoResponse);
+            }
+        }
+        replicas
+    }
+
     /// Has a replica add a `Digest` entry to the log, and compares the replicas there.
     pub(super) async fn verify_group(
         &self,
@@ -87,15 +99,13 @@ impl Admin {
     ) -> Comparison {
         let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
         loop {
-            let mut answers: Replicas =
-                self.ask_all(status.answering(), &AdminRequest::ReplicaStatus(group)).await;
+            let mut answers = self.replicas(status.answering(), group).await;
             // A replica that has failed could not tell the index of the entry.
-            let best = answers
-                .values()
-                .flatten()
-                .max_by_key(|it| (it.failure.is_none(), it.rank()))
-                .cloned()
-                .unwrap_or_default();
+            let best = answers.values().flatten().max_by_key(|it| (it.failure.is_none(), it.rank())).cloned();
+            let Some(best) = best else {
+                answers.extend(status.unreachable.keys().map(|server| (*server, Err(RpcError::NoResponse))));
+                return Comparison::of(name, u64::MAX, &answers);
+            };
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
             let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
             if replicas.values().flatten().filter(|it| it.failure.is_none()).count() < 2
@@ -133,7 +143,7 @@ impl Admin {
                 return Comparison::of(name, index, &replicas);
             }
             sleep(pauses.next()).await;
-            replicas.extend(self.ask_all(awaited, &AdminRequest::ReplicaStatus(group)).await);
+            replicas.extend(self.replicas(awaited, group).await);
         }
     }
 }

@@ -64,7 +64,7 @@ use crate::{
     NodeId,
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
-    env::{self, Instant, thread},
+    env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
     protocol::{AdminCommand, AdminRequest},
     task::{block_on, join_all},
@@ -95,6 +95,8 @@ const CONCURRENT_GROUPS: usize = 8;
 pub struct Admin {
     pool: Arc<ConnectionPool>,
     link: Link,
+    /// The addresses in the last status. The servers that the user has given may have been replaced.
+    reported: Arc<Mutex<Vec<String>>>,
     timeout: Duration,
 }
 
@@ -327,7 +329,7 @@ impl GroupAdmin {
     /// [`AdminError`] if there is no such group, or none of its replicas answers.
     pub fn status(&self) -> Result<ReplicaStatus, AdminError> {
         let (group, status) = (self.admin.find_group(&self.name, false)?, self.admin.status()?);
-        let replicas = block_on(self.admin.ask_all(status.answering(), &AdminRequest::ReplicaStatus(group)));
+        let replicas = block_on(self.admin.replicas(status.answering(), group));
         let best = replicas.into_values().flatten().max_by_key(ReplicaStatus::rank);
         best.ok_or_else(|| {
             AdminError::Unreachable("none of the servers that answer runs a replica of the group".to_owned())

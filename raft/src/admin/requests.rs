@@ -52,12 +52,12 @@ pub(super) enum Link {
 
 impl Admin {
     pub(crate) fn local(server: Arc<dyn LocalServer>, pool: &Arc<ConnectionPool>, timeout: Duration) -> Self {
-        Self { pool: Arc::clone(pool), link: Link::Local(server), timeout }
+        Self { pool: Arc::clone(pool), link: Link::Local(server), reported: Arc::default(), timeout }
     }
 
     pub(super) fn remote(pool: &Arc<ConnectionPool>, timeout: Duration) -> Self {
         let link = Link::Remote(Router::new(pool, &Target::main(), Preference::First));
-        Self { pool: Arc::clone(pool), link, timeout }
+        Self { pool: Arc::clone(pool), link, reported: Arc::default(), timeout }
     }
 
     /// Sends a request to the server with this id and this address.
@@ -73,7 +73,8 @@ impl Admin {
                     .await
                     .ok_or(RpcError::NoResponse)
             }
-            _ => self.pool.to_node(server, address).call(request, self.timeout).await,
+            Link::Local(_) => self.pool.to_node(server, address).call(request, self.timeout).await,
+            Link::Remote(_) => self.pool.to(address).call(request, self.timeout).await,
         }
     }
 
@@ -103,22 +104,20 @@ impl Admin {
             answers.insert(own.as_ref().map(|own| own.address.clone()).unwrap_or_default(), own);
         }
         loop {
-            // The servers that the user has given may have been replaced, so begin with the members of the last time.
             let listed: Vec<_> = answers.values().flatten().flat_map(|it| it.addresses.clone()).collect();
-            let is_missing = |id: &NodeId| answers.values().flatten().all(|status| status.id != *id);
-            let mut next: Vec<_> = match (listed.is_empty(), self.pool.members()) {
-                (false, _) => {
-                    listed.into_iter().filter(|(id, _)| is_missing(id)).map(|(_, address)| address).collect()
-                }
-                (true, members) if answers.is_empty() && !members.is_empty() => members,
-                (true, _) => self.pool.seeds(),
+            let is_missing =
+                |(id, _): &(NodeId, String)| answers.values().flatten().all(|status| status.id != *id);
+            let candidates = if listed.is_empty() {
+                vec![self.reported.lock().clone(), self.pool.seeds(), self.pool.members()]
+            } else {
+                vec![listed.into_iter().filter(is_missing).map(|(_, address)| address).collect()]
             };
-            next.retain(|address| !address.is_empty() && !answers.contains_key(address));
-            if next.is_empty() {
-                break;
-            }
+            let is_new = |address: &String| !address.is_empty() && !answers.contains_key(address);
+            let mut rounds =
+                candidates.into_iter().map(|round| BTreeSet::from_iter(round.into_iter().filter(is_new)));
+            let Some(next) = rounds.find(|round| !round.is_empty()) else { break };
             // Each round has the whole timeout. Otherwise one silent server would leave no time for the next round.
-            answers.extend(join_all(BTreeSet::from_iter(next).into_iter().map(ask)).await);
+            answers.extend(join_all(next.into_iter().map(ask)).await);
             // A server of a predecessor may have responded before one of the restored cluster did.
             for answer in answers.values_mut() {
                 if answer.as_ref().is_ok_and(|status| Some(status.cluster) != self.cluster_id()) {
@@ -131,7 +130,9 @@ impl Admin {
         }
         let status = ClusterStatus::of(answers);
         if let Link::Remote(_) = self.link {
-            self.pool.learn(status.addresses.values().cloned().collect(), status.leader.is_some());
+            let addresses = Vec::from_iter(status.addresses.values().cloned());
+            self.reported.lock().clone_from(&addresses);
+            self.pool.learn(addresses, false);
         }
         Ok(status)
     }
@@ -171,7 +172,9 @@ impl Admin {
                 Ok(response) => return Ok(response),
                 Err(_) => {}
             }
-            if !is_running || begin.elapsed() >= limit {
+            // The server in this process continues its operation for as long as it runs.
+            let is_endless = resumes && matches!(self.link, Link::Local(_));
+            if !is_running || (begin.elapsed() >= limit && !is_endless) {
                 return Err(match &self.link {
                     Link::Remote(router) if router.is_unauthenticated() => {
                         AdminError::Unauthenticated(router.last_errors().to_string())

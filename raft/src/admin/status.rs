@@ -172,7 +172,19 @@ pub struct Event {
 
 impl ClusterStatus {
     /// Combines the answers from these addresses.
-    pub(crate) fn of(answers: BTreeMap<String, Result<ServerStatus, RpcError>>) -> Self {
+    pub(crate) fn of(mut answers: BTreeMap<String, Result<ServerStatus, RpcError>>) -> Self {
+        // A server that was removed may still answer.
+        let runs =
+            |server: &ServerStatus| server.conditions.iter().all(|it| it.kind != ConditionKind::Stopped);
+        let members: Vec<_> = answers
+            .values()
+            .flatten()
+            .filter(|it| runs(it))
+            .flat_map(|it| it.addresses.keys().copied())
+            .collect();
+        answers.retain(|_, answer| {
+            members.is_empty() || answer.as_ref().map_or(true, |it| runs(it) || members.contains(&it.id))
+        });
         let listed = answers.values().flatten().flat_map(|server| server.addresses.clone());
         let mut status = Self { addresses: listed.collect(), ..Self::default() };
         for (server, address) in &status.addresses {

@@ -11,10 +11,10 @@ use crate::{
     admin::Comparison,
     group::GroupId,
     metrics::Page,
-    protocol::{AdminRequest, Response},
+    protocol::Response,
     replica::Replica,
     sessions::SystemCommand,
-    task::timeout,
+    task::{join_all, timeout},
 };
 
 /// The maximum number of differences in a status and in the metrics.
@@ -77,8 +77,9 @@ impl Cluster {
     /// Compares the new digests of this server with those of the others. Then begins the next comparison, if one is due.
     pub(super) async fn compare_due(&self) {
         let digests = &self.context.digests;
-        while let Some(group) = digests.take_fresh() {
-            self.compare(group).await;
+        // A server that hangs delays each comparison, and replicas keep only their last few digests.
+        while let fresh @ [_, ..] = &digests.take_fresh()[..] {
+            join_all(fresh.iter().map(|group| self.compare(*group))).await;
         }
         let due = digests.take_due(|group| self.replica(group).is_some_and(|replica| replica.leads()));
         let Some(replica) =
@@ -100,7 +101,7 @@ impl Cluster {
         let Some(replica) = self.running_replica(group) else { return };
         let index = self.context.digests.of(group).last().map_or(0, |digest| digest.index);
         let (admin, addresses) = (self.admin(PROBE_TIMEOUT), self.addresses_of(&replica));
-        let replicas = admin.ask_all(addresses.clone(), &AdminRequest::ReplicaStatus(group)).await;
+        let replicas = admin.replicas(addresses.clone(), group).await;
         let comparison = admin.compare(group, &self.name_of(group), index, replicas, &addresses).await;
         let (own, mut findings) = (self.context.server, self.findings.lock());
         // The replica may have left meanwhile.

@@ -60,7 +60,7 @@ fn of_session_command(command: &Bytes) -> Option<Role> {
     Some(match SessionCommand::decode(command).ok()? {
         SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
         // A client cannot use the session of another, because the id contains 64 random bits that it cannot guess.
-        SessionCommand::Open { .. } | SessionCommand::KeepAlive(_) | SessionCommand::Close(_) => Client,
+        SessionCommand::Open { .. } | SessionCommand::Close(_) => Client,
         SessionCommand::PassTime => Server,
     })
 }

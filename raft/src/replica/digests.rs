@@ -126,9 +126,10 @@ impl Digests {
         Some(group)
     }
 
-    /// Takes a group with a digest that this server has not compared yet.
-    pub(crate) fn take_fresh(&self) -> Option<GroupId> {
-        self.state.lock().fresh.pop_front()
+    /// Takes up to 64 groups with digests that this server has not compared yet.
+    pub(crate) fn take_fresh(&self) -> Vec<GroupId> {
+        let fresh = &mut self.state.lock().fresh;
+        fresh.drain(..fresh.len().min(64)).collect()
     }
 
     pub(crate) fn of(&self, group: GroupId) -> Vec<ReplicaDigest> {

@@ -10,7 +10,7 @@ use std::{
     io::{self, BufRead as _, BufReader, Read},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 
@@ -380,9 +380,11 @@ impl Machine for ReplicaMachine {
     }
 
     fn log_clock(&self) -> Option<LogClock> {
+        static DIGEST: LazyLock<Bytes> = LazyLock::new(|| SystemCommand::Digest.encode_plain());
         // The metadata have neither sessions nor deadlines.
-        (self.state.group != GroupId::METADATA)
-            .then(|| LogClock::new(stamp, || SessionCommand::PassTime.encode()))
+        (self.state.group != GroupId::METADATA).then(|| {
+            LogClock::new(stamp, || SessionCommand::PassTime.encode(), |command| *command != *DIGEST)
+        })
     }
 
     fn failure(&self) -> Option<&Arc<Failure>> {

@@ -186,7 +186,6 @@ fn group_responses() -> Vec<Response> {
     ];
     let of_sessions = [
         SessionResponse::Opened(SessionId { index: LogIndex(300), nonce: 9 }),
-        SessionResponse::KeptAlive,
         SessionResponse::Closed,
         SessionResponse::Done,
         SessionResponse::Refused(SessionRefusal::Expired),

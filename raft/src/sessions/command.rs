@@ -72,9 +72,8 @@ impl Default for SessionOptions {
 /// | `0x30` plain | the command |
 /// | `0x31` open | nonce, timeout in ms, window |
 /// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
-/// | `0x33` keep alive | session |
-/// | `0x34` close | session |
-/// | `0x35` pass time | nothing |
+/// | `0x33` close | session |
+/// | `0x34` pass time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -100,8 +99,7 @@ pub enum SessionCommand {
         /// The command for the state machine.
         command: Bytes,
     },
-    /// Keeps a session open while it has no other commands.
-    KeepAlive(SessionId),
+
     /// Closes a session before its timeout.
     Close(SessionId),
     /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
@@ -111,9 +109,8 @@ pub enum SessionCommand {
 const PLAIN: u8 = 0x30;
 const OPEN: u8 = 0x31;
 const APPLY: u8 = 0x32;
-const KEEP_ALIVE: u8 = 0x33;
-const CLOSE: u8 = 0x34;
-const PASS_TIME: u8 = 0x35;
+const CLOSE: u8 = 0x33;
+const PASS_TIME: u8 = 0x34;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
 const TIMESTAMP_BYTES: usize = 16;
@@ -126,7 +123,7 @@ impl SessionCommand {
     pub(crate) fn payload(&self) -> Option<&Bytes> {
         match self {
             Self::Plain(command) | Self::Apply { command, .. } => Some(command),
-            Self::Open { .. } | Self::KeepAlive(_) | Self::Close(_) | Self::PassTime => None,
+            Self::Open { .. } | Self::Close(_) | Self::PassTime => None,
         }
     }
 
@@ -142,7 +139,6 @@ impl SessionCommand {
             Self::Apply { session, sequence, first_outstanding, command } => {
                 Self::encode_apply(*session, *sequence, *first_outstanding, command)
             }
-            Self::KeepAlive(session) => encode(KEEP_ALIVE, &[session.index.0, session.nonce], b""),
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
             Self::PassTime => encode(PASS_TIME, &[], b""),
         }
@@ -199,7 +195,6 @@ impl SessionCommand {
                 let first_outstanding = sequence.checked_sub(number(rest)?)?;
                 Self::Apply { session, sequence, first_outstanding, command: mem::take(rest) }
             }
-            KEEP_ALIVE => Self::KeepAlive(session(rest)?),
             CLOSE => Self::Close(session(rest)?),
             PASS_TIME => Self::PassTime,
             _ => return None,
@@ -260,9 +255,8 @@ mod tests {
                 0x32,
                 &[128 + 44, 2, 9, 7, 2, b'd', b'o'],
             ),
-            (SessionCommand::KeepAlive(SESSION), 0x33, &[128 + 44, 2, 9]),
-            (SessionCommand::Close(SESSION), 0x34, &[128 + 44, 2, 9]),
-            (SessionCommand::PassTime, 0x35, &[]),
+            (SessionCommand::Close(SESSION), 0x33, &[128 + 44, 2, 9]),
+            (SessionCommand::PassTime, 0x34, &[]),
         ];
         let timestamp = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         for (command, first, fields) in commands {

@@ -13,14 +13,12 @@ pub enum SessionResponse {
     Applied(Reply),
     /// The session was opened, and this is its id.
     Opened(SessionId),
-    /// The session stays open.
-    KeptAlive,
+    /// Time has passed.
+    Done,
     /// The session was closed.
     Closed,
     /// The command was refused, and was not passed to the state machine.
     Refused(SessionRefusal),
-    /// Time has passed.
-    Done,
 }
 
 /// The reason why a committed command was not passed to the state machine.

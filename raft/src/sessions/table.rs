@@ -165,9 +165,6 @@ impl SessionTable {
                     Err(refusal) => SessionResponse::Refused(refusal),
                 }
             }
-            SessionCommand::KeepAlive(session) => self
-                .touch(session, index, 0)
-                .map_or_else(SessionResponse::Refused, |_| SessionResponse::KeptAlive),
             SessionCommand::Close(session) => {
                 // Closing a session that has ended already also counts as success.
                 self.close(session);

@@ -123,7 +123,7 @@ pub use encoding::{Digest, EncodingError, decode, decode_command, encode};
 pub(crate) use encoding::{decode_new_command, encode_to_vec, encode_within};
 pub use on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile};
 pub use state::State;
-pub use state_machine::{Query, Typed};
+pub use state_machine::Typed;
 #[doc(hidden)]
 pub use {
     place::{Place, States},

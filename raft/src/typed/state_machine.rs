@@ -21,32 +21,21 @@ use crate::{
 };
 
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
-#[derive(Default, Debug)]
-pub struct Typed<R> {
-    state: R,
-}
-
-/// A closure that reads the state on the state machine's thread.
 ///
-/// The closure must pass on its result itself:
+/// A query is a closure that reads the state on the state machine's thread, and passes on its result itself. If it panics, the
+/// state machine continues.
 ///
 /// ```
-/// # use quorate::{Handle, Replicated, typed::{Query, Typed}};
+/// # use quorate::{Handle, Replicated, typed::Typed};
 /// # fn example<R: Replicated>(handle: &Handle<Typed<R>>, count: impl Fn(&R) -> usize + Send + 'static) {
 /// let (sender, receiver) = std::sync::mpsc::channel();
-/// let ticket = handle.query(Query::new(move |state| drop(sender.send(count(state)))));
+/// let ticket = handle.query(Box::new(move |state| drop(sender.send(count(state)))));
 /// # drop((ticket, receiver));
 /// # }
 /// ```
-///
-/// If the closure panics, only the closure ends, and the state machine continues.
-pub struct Query<R>(pub(super) Box<dyn FnOnce(&R) + Send>);
-
-impl<R> Query<R> {
-    /// Creates a query that calls `read` with the state.
-    pub fn new(read: impl FnOnce(&R) + Send + 'static) -> Self {
-        Self(Box::new(read))
-    }
+#[derive(Default, Debug)]
+pub struct Typed<R> {
+    state: R,
 }
 
 impl<R: Replicated> Typed<R> {
@@ -65,8 +54,7 @@ impl<R: Replicated> Typed<R> {
 
 impl<R: Replicated> StateMachine for Typed<R> {
     type Response = R::Reply;
-    type Query = Query<R>;
-    /// The closure of the query passes on its result itself.
+    type Query = Box<dyn FnOnce(&R) + Send>;
     type Answer = ();
 
     /// Nodes do not call this, but `try_apply`.
@@ -84,8 +72,8 @@ impl<R: Replicated> StateMachine for Typed<R> {
         Ok(self.state.apply(command))
     }
 
-    fn query(&self, query: Query<R>) {
-        call(query.0, &self.state);
+    fn query(&self, query: Self::Query) {
+        call(query, &self.state);
     }
 
     fn snapshot(&self) -> SnapshotWriter {

@@ -8,7 +8,11 @@ use std::{
 };
 
 use clap::Args;
-use quorate::{Replicated, Server, admin::Admin, transport::tcp::{Role, Secret}};
+use quorate::{
+    Replicated, Server,
+    admin::Admin,
+    transport::tcp::{Role, Secret},
+};
 use quorate_examples::kv_store;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -91,7 +95,7 @@ impl Store for Quorate {
     fn leader(&self, _runtime: &Runtime) -> Option<Leader> {
         let servers = Admin::builder(&self.addresses).secret(self.secret.clone()).connect().status().ok()?;
         let reports = &servers.servers;
-let leader = reports.get(&servers.leader?)?;
+        let leader = reports.get(&servers.leader?)?;
         let server = self.addresses.iter().position(|address| *address == leader.address)?;
         let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
         (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })

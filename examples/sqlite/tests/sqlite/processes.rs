@@ -12,7 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Client, admin::Admin, typed::{OnDisk, OnDiskStateMachine as _}};
+use quorate::{
+    Client,
+    admin::Admin,
+    typed::{OnDisk, OnDiskStateMachine as _},
+};
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 

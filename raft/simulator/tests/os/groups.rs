@@ -240,3 +240,16 @@ fn a_restart_that_lacks_a_file_descriptor_is_repeated() {
         }
     });
 }
+
+/// Each timestamp leads to a comparison, whose entry must not be taken for a client's command.
+#[test]
+fn a_group_that_is_idle_writes_ever_fewer_entries() {
+    with_cluster(|_, _, servers| {
+        client().call(Command::Lease(100_000 * SECOND)).unwrap();
+        let [before, after] = [0; 2].map(|_| {
+            sleep(600 * SECOND);
+            servers[0].run(|server| server.server_status().main.last)
+        });
+        assert!(after - before <= 20, "{} entries in ten minutes", after - before);
+    });
+}

@@ -122,11 +122,11 @@ impl Check<'_> {
     pub(super) fn disk(&mut self, probes: &mut StallTimer) {
         let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
         let stalled = probes.observe(running, self.time).map(|lasted| {
-format!(
-                "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the disk, and \
-                 replace this server if it does not recover"
-)
-});
+            format!(
+                "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the \
+                 disk, and replace this server if it does not recover"
+            )
+        });
         let failed = error.map(|error| format!("this server cannot store its data: {error}"));
         for (kind, message) in [(Kind::DiskStalled, stalled), (Kind::DiskFailed, failed)] {
             self.impaired.is_server_impaired |= message.is_some();

@@ -97,7 +97,7 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 #[test]
 fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
     let mut machine = Host::new().start(1, ()).0;
-    for newer in ["\x2f", "\x36", "hello"] {
+    for newer in ["\x2f", "\x35", "hello"] {
         assert!(machine.check()(&newer.into()).is_err(), "{newer:?}");
         assert!(matches!(machine.apply_next(newer), Err(StopReason::UnknownCommand { .. })), "{newer:?}");
     }

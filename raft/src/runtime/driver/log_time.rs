@@ -36,6 +36,7 @@ const REFRESH_DIVISOR: u32 = 10;
 pub(crate) struct LogClock {
     stamp: fn(Bytes, Timestamp) -> Bytes,
     time_command: fn() -> Bytes,
+    is_request: fn(&Bytes) -> bool,
     /// The last reading of the machine's monotonic clock.
     read_at: Duration,
     has_leader: bool,
@@ -55,10 +56,16 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     /// `stamp` writes a timestamp into a command, in place of any other. `time_command` returns a command that only carries one.
-    pub(crate) fn new(stamp: fn(Bytes, Timestamp) -> Bytes, time_command: fn() -> Bytes) -> Self {
+    /// `is_request` is false for a command that a server adds by itself, with which the group still counts as idle.
+    pub(crate) fn new(
+        stamp: fn(Bytes, Timestamp) -> Bytes,
+        time_command: fn() -> Bytes,
+        is_request: fn(&Bytes) -> bool,
+    ) -> Self {
         Self {
             stamp,
             time_command,
+            is_request,
             read_at: Duration::ZERO,
             has_leader: false,
             now: Duration::ZERO,
@@ -117,7 +124,9 @@ impl LogClock {
     /// Writes the current time into a client's command, if this node leads.
     pub(crate) fn stamp(&mut self, command: &mut Bytes, raw: &RawNode) {
         if raw.role() == StateRole::Leader {
-            self.last_request = self.now;
+            if (self.is_request)(command) {
+                self.last_request = self.now;
+            }
             *command = self.stamped(raw.hard_state().term, std::mem::take(command));
         }
     }

@@ -9,13 +9,12 @@ const SNAPSHOTS: &str = "server-system-snapshots-1";
 const SESSION: SessionId = SessionId { index: LogIndex(300), nonce: 0x5eed };
 const TIMESTAMP: Timestamp = Timestamp { term: Term(3), elapsed_ms: 60_000 };
 
-fn commands() -> [(&'static str, SessionCommand); 6] {
+fn commands() -> [(&'static str, SessionCommand); 5] {
     let options = SessionOptions { timeout: Duration::from_secs(600), window: 1_024 };
     [
         ("plain", SessionCommand::Plain("x".into())),
         ("open", SessionCommand::Open { nonce: SESSION.nonce, options }),
         ("apply", apply(SESSION, 2, 1, "x")),
-        ("keep alive", SessionCommand::KeepAlive(SESSION)),
         ("close", SessionCommand::Close(SESSION)),
         ("pass time", SessionCommand::PassTime),
     ]

@@ -171,8 +171,11 @@ fn a_session_ends_when_the_logs_time_has_passed_it_by_and_not_before() {
     let (quiet, busy) = (replica.at(1, 5_000).open(options()), replica.open(options()));
     assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), applied(1));
     assert_eq!(replica.at(1, 6_000).apply(&apply(busy, 1, 1, "busy")), applied(2));
-    let alive = SessionCommand::KeepAlive(quiet);
-    assert_eq!(replica.apply(&alive), SessionResponse::KeptAlive, "1,000 ms are not more than 1,000 ms");
+    assert_eq!(
+        replica.apply(&apply(quiet, 1, 1, "quiet")),
+        applied(1),
+        "1,000 ms are not more than 1,000 ms"
+    );
     replica.restart();
     assert_eq!(replica.at(1, 7_000).apply(&apply(busy, 2, 2, "busy")), applied(3));
     assert_eq!(replica.at(1, 7_001).apply(&SessionCommand::PassTime), SessionResponse::Done);
@@ -182,14 +185,14 @@ fn a_session_ends_when_the_logs_time_has_passed_it_by_and_not_before() {
 
 #[test]
 fn the_times_of_successive_leaders_add_up() {
-    for (last_ms, expected) in [(100, SessionResponse::KeptAlive), (101, EXPIRED)] {
+    for (last_ms, expected) in [(100, applied(1)), (101, EXPIRED)] {
         let mut replica = Replica::default();
         let session = replica.at(1, 5_000).open(options());
         for (term, elapsed_ms) in [(1, 5_200), (2, 0), (2, 300), (5, 400)] {
             assert_eq!(replica.at(term, elapsed_ms).apply(&SessionCommand::PassTime), SessionResponse::Done);
             replica.restart();
         }
-        assert_eq!(replica.at(6, last_ms).apply(&SessionCommand::KeepAlive(session)), expected);
+        assert_eq!(replica.at(6, last_ms).apply(&apply(session, 1, 1, "late")), expected);
     }
 }
 

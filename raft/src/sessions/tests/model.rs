@@ -70,10 +70,6 @@ impl Model {
             SessionCommand::Apply { session, sequence, first_outstanding, .. } => self
                 .apply(*session, *sequence, *first_outstanding)
                 .map_or_else(SessionResponse::Refused, SessionResponse::Applied),
-            SessionCommand::KeepAlive(session) => match self.hear_of(*session) {
-                Some(_) => SessionResponse::KeptAlive,
-                None => SessionResponse::Refused(SessionRefusal::Expired),
-            },
             SessionCommand::Close(session) => {
                 self.open.remove(session);
                 SessionResponse::Closed

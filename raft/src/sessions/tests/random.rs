@@ -38,9 +38,7 @@ enum Step {
     Hear {
         client: usize,
     },
-    KeepAlive {
-        client: usize,
-    },
+
     Close {
         client: usize,
     },
@@ -62,7 +60,6 @@ fn step() -> impl Strategy<Value = Step> {
         10 => any.prop_map(|client| Step::Send { client }),
         20 => any.prop_map(|which| Step::Deliver { which }),
         6 => any.prop_map(|client| Step::Hear { client }),
-        1 => any.prop_map(|client| Step::KeepAlive { client }),
         1 => any.prop_map(|client| Step::Close { client }),
         1 => Just(Step::Plain),
         4 => (1u64..400).prop_map(|ms| Step::Pass { ms }),
@@ -116,11 +113,6 @@ impl World {
             Step::Hear { client } => {
                 let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };
                 client.hear(&self.answers);
-            }
-            Step::KeepAlive { client } => {
-                let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };
-                let command = SessionCommand::KeepAlive(client.session);
-                drop(self.commit(&command)?);
             }
             Step::Close { client } => {
                 let Some(client) = choose(&mut self.clients, client) else { return Ok(()) };

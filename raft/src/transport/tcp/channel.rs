@@ -189,7 +189,8 @@ impl WriteHalf {
     fn flush(&mut self) -> io::Result<()> {
         let written = self.socket.write_all(&self.unsent);
         self.unsent.clear();
-        written
+        // A part of the data may be lost, so nothing may follow it.
+        written.inspect_err(|_| self.socket.socket.shut())
     }
 
     /// Returns whether [`try_send`](Self::try_send) may be called. It may not while older data is waiting.

@@ -75,14 +75,8 @@ const OPERATIONS: Variants = &[
     ("demote", ADMIN),
 ];
 
-const SESSION_COMMANDS: Variants = &[
-    ("plain", CLIENT),
-    ("open", CLIENT),
-    ("apply", CLIENT),
-    ("keep alive", CLIENT),
-    ("close", CLIENT),
-    ("pass time", SERVER),
-];
+const SESSION_COMMANDS: Variants =
+    &[("plain", CLIENT), ("open", CLIENT), ("apply", CLIENT), ("close", CLIENT), ("pass time", SERVER)];
 
 const SYSTEM_COMMANDS: Variants =
     &[("begin epoch", ADMIN), ("begin version", NOBODY), ("digest", NOBODY), ("skipped", NOBODY)];

@@ -6,7 +6,7 @@ use cluster::{Cluster, NewCommand, NewQueue, OldCommand, OldQueue, PATIENCE, eve
 use quorate::{
     Consistency, Node, Options, Outcome, Replicated,
     runtime::{RefusalReason, StopReason},
-    typed::{EncodingError, Query, Typed, encode},
+    typed::{EncodingError, Typed, encode},
 };
 
 fn add(job: &str) -> OldCommand {
@@ -27,8 +27,7 @@ fn read<R: Replicated>(node: &Node<Typed<R>>, consistency: Consistency) -> R {
     eventually("the state is read", || {
         let (sender, state) = std::sync::mpsc::channel();
         drop(
-            node.handle()
-                .query_at(Query::new(move |state: &R| drop(sender.send(state.clone()))), consistency),
+            node.handle().query_at(Box::new(move |state: &R| drop(sender.send(state.clone()))), consistency),
         );
         state.recv().ok()
     })
@@ -52,7 +51,7 @@ fn a_closure_that_panics_ends_no_node() {
     let mut cluster = Cluster::new(options());
     let nodes = [1, 2, 3].map(|id| cluster.start::<OldQueue>(id));
     call(&nodes[0], &add("job"));
-    let query = nodes[0].handle().query_at(Query::new(|_| panic!("it was told to")), Consistency::Local);
+    let query = nodes[0].handle().query_at(Box::new(|_| panic!("it was told to")), Consistency::Local);
     assert_eq!(query.wait(PATIENCE).unwrap(), Outcome::Applied(()));
     assert_eq!(jobs(&nodes[0]), ["job"]);
 }
