@@ -10,11 +10,13 @@ tests:
       - { series: 'quorate_running{job="well", instance="b"}', values: "1x30" }
       - { series: 'quorate_running{job="well", instance="c"}', values: "1x30" }
       - { series: 'quorate_voters{job="well", instance="a"}', values: "3x30" }
+      - { series: 'quorate_learners{job="well", instance="a"}', values: "0x30" }
       - { series: 'quorate_leader_known{job="well", instance="a"}', values: "1x30" }
       - { series: 'quorate_running{job="hurt", instance="a"}', values: "1x30" }
       - { series: 'quorate_running{job="hurt", instance="b"}', values: "1x30" }
       - { series: 'quorate_running{job="hurt", instance="c"}', values: "1 1 stale" }
       - { series: 'quorate_voters{job="hurt", instance="a"}', values: "3x30" }
+      - { series: 'quorate_learners{job="hurt", instance="a"}', values: "0x30" }
       - { series: 'quorate_fault_tolerance{job="well", instance="a"}', values: "1x30" }
       - { series: 'quorate_fault_tolerance{job="hurt", instance="a"}', values: "1 1 0x28" }
     alert_rule_test:

@@ -61,7 +61,7 @@ groups:
           description: "The log of that server says what to do."
 
       - alert: QuorateServerDown
-        expr: sum by (job) (quorate_running) < max by (job) (quorate_voters)
+        expr: sum by (job) (quorate_running) < max by (job) (quorate_voters + quorate_learners)
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -90,7 +90,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "The leader of {{ $labels.job }} has changed {{ $value | humanize }} times in an hour"
-          description: "A disk, the network or a machine stalls now and then. Look for `kept the node busy` in the logs."
+          description: "A disk, the network or a machine stalls now and then. Look for `one iteration of the main loop` in the logs."
 
       - alert: QuorateDiskSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_write_seconds_bucket[5m]))) > 0.1

@@ -25,7 +25,7 @@ const LAYERS: [(&str, &str); 5] = [
     (
         "storage",
         "error format options shared segment log_state summary groups snapshot disk_reader recovery writer disk_storage \
-         disk_log repair open offline inspect tests",
+         disk_log repair open offline inspect contents tests",
     ),
     ("transport", "heartbeat memory role tcp"),
     (

@@ -40,10 +40,8 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     let admin = options.admin()?;
     match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
         // Unlike other operations, this one ends with the command.
-        Err(Failure::Operation(AdminError::InProgress(_))) => {
-            return Err(Failure::Failed(
-                "the backup was not finished in time: try again with a longer --timeout".to_owned(),
-            ));
+        Err(Failure::Operation(AdminError::InProgress(obstacle))) => {
+            return Err(Failure::Failed(format!("the backup was given up at the --timeout ({obstacle})")));
         }
         end => end?,
     }
@@ -58,9 +56,7 @@ pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(),
     match backup.restore(into, move |bytes| bar.set_position(bytes)) {
         Ok(manifest) => print(format_args!("{manifest}\n{}", next_steps(into))),
         Err(error @ RecoveryError::LossNotAccepted(_)) => {
-            let _unread = print(format_args!(
-                "{error}\nTo create a new cluster without these groups, add --accept-loss"
-            ));
+            print(format_args!("{error}\nTo create a new cluster without these groups, add --accept-loss"))?;
             Err(Failure::Unhealthy)
         }
         Err(error) => Err(Failure::of(error)),
@@ -75,7 +71,7 @@ pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
             manifest.missing().next().map_or(Ok(()), |_| Err(Failure::Unhealthy))
         }
         Err(error @ RecoveryError::BackupDamaged(..)) => {
-            let _unread = print(error);
+            if json { print_json(&serde_json::json!({ "error": error.to_string() })) } else { print(error) }?;
             Err(Failure::Unhealthy)
         }
         Err(error) => Err(Failure::of(error)),

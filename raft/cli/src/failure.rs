@@ -14,8 +14,6 @@ pub(crate) enum Failure {
     Usage(String),
     /// The command has shown what it was asked for, and there is a problem with it.
     Unhealthy,
-    /// The reader of the output has closed it, for example `head`.
-    BrokenPipe,
 }
 
 impl Failure {
@@ -27,18 +25,17 @@ impl Failure {
     /// Returns the message to print, or `None` if the output already contains everything.
     pub(crate) fn text(&self) -> Option<String> {
         Some(match self {
-            Self::Unhealthy | Self::BrokenPipe => return None,
+            Self::Unhealthy => return None,
             Self::Failed(text) | Self::Usage(text) => text.clone(),
-            Self::Operation(AdminError::InProgress(obstacle)) => format!(
-                "not finished yet ({obstacle}). The cluster continues the operation: repeat the command to wait for the end"
-            ),
+            Self::Operation(AdminError::InProgress(obstacle)) => {
+                format!("not finished yet ({obstacle}): repeat the command to wait for the end")
+            }
             Self::Operation(error) => error.to_string(),
         })
     }
 
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::BrokenPipe => 0,
             Self::Operation(
                 AdminError::Unreachable(_) | AdminError::Unauthenticated(_) | AdminError::Aborted,
             ) => 3,
@@ -58,10 +55,6 @@ impl From<AdminError> for Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        if error.kind() == io::ErrorKind::BrokenPipe {
-            Self::BrokenPipe
-        } else {
-            Self::Failed(format!("cannot write the output: {error}"))
-        }
+        Self::Failed(format!("cannot write the output: {error}"))
     }
 }

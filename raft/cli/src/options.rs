@@ -101,8 +101,8 @@ Exit codes:
   0  done
   1  refused, or failed
   2  the command line is wrong, or there is no terminal to ask for confirmation
-  3  no server can be reached, or none of them knows a leader
-  4  not finished before the timeout; the cluster continues the operation
+  3  no server can be reached, none accepts the secret or the certificate, or none knows a leader
+  4  not finished before the timeout; the cluster continues the operation if a server has accepted it
   5  a problem was found (status, verify, inspect), or a restore or a recovery would lose data";
 
 #[derive(Subcommand, Debug)]

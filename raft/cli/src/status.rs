@@ -95,7 +95,7 @@ fn version(
 
 /// Shows the members of a group, and how far each of them is.
 pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
-    let ReplicaStatus { members, last, .. } = group.status()?;
+    let ReplicaStatus { members, last, leader, failure, .. } = group.status()?;
     let mut table = Table::new(["server", "role", ">matched", ">behind", ">last heard", "state"]);
     for member in &members {
         table.row([
@@ -107,7 +107,10 @@ pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
             or_unknown(member.state()),
         ]);
     }
-    if json { print_json(&members) } else { print(table) }
+    let has_problem = leader.is_none() || failure.is_some();
+    let hint =
+        if has_problem { "\n\n! the group has no leader, or has failed: run `quorate status`" } else { "" };
+    if json { print_json(&members) } else { print(format_args!("{table}{hint}")) }
 }
 
 /// Shows where the named groups are, and which servers lead them.

@@ -15,8 +15,12 @@ use crate::{failure::Failure, options::Options};
 /// How often the progress of an operation is updated.
 const INTERVAL: Duration = Duration::from_millis(500);
 
+/// If a reader such as `head` has closed the output, the command goes on, so that its exit code stays true.
 pub(crate) fn print(line: impl Display) -> Result<(), Failure> {
-    Ok(writeln!(io::stdout(), "{line}")?)
+    match writeln!(io::stdout(), "{line}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn print_json(value: &impl Serialize) -> Result<(), Failure> {

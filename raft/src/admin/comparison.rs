@@ -202,10 +202,10 @@ impl Comparison {
         self.states.len() > 1
     }
 
-    /// Returns whether the group has only one replica, which has nothing to differ from.
+    /// Returns whether the group has only one replica, which works, and has nothing to differ from.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        self.states.is_empty() && self.unchecked.len() == 1
+        self.states.is_empty() && self.unchecked.values().eq([ALONE])
     }
 
     /// Returns the entries that may have caused a difference, such as `3 to 9`.
@@ -238,6 +238,7 @@ impl fmt::Display for Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::ReplicaDigest;
 
     const HASH: StateHash = StateHash { value: 1, program: 1, version: 1, layout: 1 };
     const WRONG: StateHash = StateHash { value: 2, ..HASH };

@@ -81,6 +81,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two checks of [`Admin::wait_until`].
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
+const NOT_ACCEPTED: &str = "no server has accepted it yet, so it may not have begun";
+
 /// The number of groups that are compared at the same time.
 const CONCURRENT_GROUPS: usize = 8;
 
@@ -88,7 +90,8 @@ const CONCURRENT_GROUPS: usize = 8;
 /// [`Admin::builder`] return one. Without a server, its secret or certificate must have the [role](crate::guide::security#roles)
 /// of an admin.
 ///
-/// A server executes each [`Operation`], and continues even if this program ends. It is safe to repeat it.
+/// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It is safe to repeat an
+/// operation. After a removal has finished, repeating it is refused if the address or the name is no longer known.
 ///
 /// Clones share their connections. Like a client, an admin [stays with its cluster](crate::guide::clients#a-client-knows-its-cluster).
 #[derive(Clone)]
@@ -159,8 +162,8 @@ impl Admin {
         block_on(self.collect_status())
     }
 
-    /// Waits until the [status](Self::status) meets a condition, and returns that status. The condition is checked five times a
-    /// second, also if the servers do not answer at first.
+    /// Waits until the [status](Self::status) meets a condition, and returns that status. The condition is checked up to five times a
+    /// second, also if the servers do not answer at first. A server that hangs delays each check, and the end, by up to five seconds.
     ///
     /// # Errors
     /// [`AdminError::TimedOut`] after the timeout, or the error of `status` if the last check has got none.
@@ -293,14 +296,16 @@ impl Admin {
     /// guide](crate::guide::recovery#take-a-backup-every-night).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let (admin, path) = (self.clone(), env::fs::absolute(path));
-        spawn_operation(move |blocked_on| admin.save_backup(|| Output::create(&path), blocked_on))
+        spawn_operation(NOT_ACCEPTED, move |blocked_on| {
+            admin.save_backup(|| Output::create(&path), blocked_on)
+        })
     }
 
     /// Like [`backup`](Self::backup), but writes to a stream, such as the standard output. The operation fails if the server fails
     /// after the first byte. What was written then lacks its manifest, so it cannot be restored.
     pub fn backup_to(&self, output: impl Write + Send + 'static) -> Operation {
         let admin = self.clone();
-        spawn_operation(move |blocked_on| {
+        spawn_operation(NOT_ACCEPTED, move |blocked_on| {
             admin.save_backup(|| Ok(Output::of_stream(Box::new(output))), blocked_on)
         })
     }
@@ -312,7 +317,7 @@ impl Admin {
         command: impl FnOnce(&Self, [NodeId; N]) -> Result<AdminCommand, AdminError> + Send + 'static,
     ) -> Operation {
         let (admin, servers) = (self.clone(), servers.map(ToString::to_string));
-        spawn_operation(move |blocked_on| {
+        spawn_operation(NOT_ACCEPTED, move |blocked_on| {
             let mut ids = [NodeId::default(); N];
             for (id, server) in ids.iter_mut().zip(&servers) {
                 *id = admin.find_server(server)?;

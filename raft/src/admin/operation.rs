@@ -68,12 +68,13 @@ impl BlockedOn {
     }
 }
 
-/// Runs an operation on its own thread.
+/// Runs an operation on its own thread. `first` is what it waits for until it tells something else.
 pub(crate) fn spawn(
+    first: &str,
     execute: impl FnOnce(&BlockedOn) -> Result<(), AdminError> + Send + 'static,
 ) -> Operation {
     let (completion, ticket) = Completion::ticket();
-    let first = "wait again, and check that a majority of the servers is running";
+
     let blocked_on = Arc::new(BlockedOn(Mutex::new(first.to_owned())));
     let shared = Arc::clone(&blocked_on);
     let run = move || completion.complete(Outcome::Applied(execute(&shared)));

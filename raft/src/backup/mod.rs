@@ -106,7 +106,7 @@ impl Backup {
         let (restored, missing) = (restored?, manifest.list_missing());
         if !missing.is_empty() && !self.accepts_loss {
             return Err(RecoveryError::LossNotAccepted(format!(
-                "nothing was restored, because the backup lacks groups. Use another backup, or accept that they begin empty:{missing}"
+                "the restore is not finished, because the backup lacks groups. Use another backup, or accept that they begin empty:{missing}"
             )));
         }
         restored.finish()?;

@@ -37,7 +37,7 @@ impl Output {
         if let Some(stream) = fs::open_special(path).map_err(&failed)? {
             return Ok(Self { path: path.to_owned(), ..Self::of_stream(stream) });
         }
-        let path = fs::follow_links(path);
+        let path = fs::follow_links(path).last().unwrap_or_default();
         let file = File::create_locked(&with_suffix(&path, ".unfinished")).map_err(failed)?;
         let file = file.ok_or_else(|| RecoveryError::BackupInUse(path.clone()))?;
         Ok(Self { path, sink: Sink::File(file), is_empty: true, failure: None })

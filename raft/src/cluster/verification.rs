@@ -170,6 +170,11 @@ mod tests {
         assert_eq!(record(at(7, &[&[1, 2]], &[3])), Some(5), "n3 is only down");
         assert_eq!(record(at(8, &[&[1, 2]], &[4])), None, "n3 was removed");
         assert_eq!(record(at(9, &[&[1], &[2]], &[])), Some(9));
-        assert_eq!(record(at(0, &[], &[1])), None, "n1 is the last replica");
+        let reason = "there is no other replica to compare it with".to_owned();
+        assert_eq!(
+            record(Comparison { unchecked: [(NodeId(1), reason)].into(), ..at(0, &[], &[]) }),
+            None,
+            "n1 is the last replica"
+        );
     }
 }

@@ -1,6 +1,6 @@
 //! Selects the page for a request, and checks who may read it.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -113,11 +113,11 @@ fn name_of(host: &str) -> &str {
 
 /// Answers a probe with `ok`, or with the names of the conditions because of which it fails.
 fn probe<'a>(failures: impl Iterator<Item = &'a Condition>) -> Response {
-    let names: Vec<_> = failures.map(|condition| condition.kind.to_string()).collect();
+    let names: BTreeSet<_> = failures.map(|condition| format!("{}\n", condition.kind)).collect();
     if names.is_empty() {
         Response::text("200 OK", "ok\n")
     } else {
-        Response::text("503 Service Unavailable", names.join("\n") + "\n")
+        Response::text("503 Service Unavailable", String::from_iter(names))
     }
 }
 

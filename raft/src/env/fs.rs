@@ -122,24 +122,27 @@ pub(crate) fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(if simulated().is_some() { Box::new(File::open(path)?) } else { Box::new(fs::File::open(path)?) })
 }
 
-/// Opens a pipe or a device for writing. Returns `None` if `path` leads to a regular file, or to nothing.
+/// Opens a pipe, a device or a descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` leads to another file, or to nothing.
 pub(crate) fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
+    let is_descriptor = |link: PathBuf| {
+        link.parent().and_then(|it| fs::canonicalize(it).ok()).is_some_and(|it| it.starts_with("/proc"))
+    };
     match simulated().is_none().then(|| fs::metadata(path)) {
-        Some(Ok(metadata)) if !metadata.is_file() => {
+        Some(Ok(metadata)) if !metadata.is_file() || follow_links(path).any(is_descriptor) => {
             // With this flag, a write to a device returns when its data are durable. It has no effect on a pipe.
             let flags = rustix::fs::OFlags::SYNC.bits().cast_signed();
-            Ok(Some(Box::new(fs::File::options().write(true).custom_flags(flags).open(path)?)))
+            Ok(Some(Box::new(fs::File::options().write(true).truncate(true).custom_flags(flags).open(path)?)))
         }
         Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(None),
     }
 }
 
-/// Returns the path to which a symbolic link leads, even if nothing is there. Like Linux, this follows at most 40 links.
-pub(crate) fn follow_links(path: &Path) -> PathBuf {
+/// Returns `path` and the paths to which it leads as a symbolic link, even if nothing is there. Like Linux, this follows 40 links.
+pub(crate) fn follow_links(path: &Path) -> impl Iterator<Item = PathBuf> {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let paths = std::iter::successors(Some(path.to_owned()), follow);
-    paths.take(if simulated().is_some() { 1 } else { 41 }).last().unwrap_or_default()
+    paths.take(if simulated().is_some() { 1 } else { 41 })
 }
 
 /// Returns the contents of a file. In production, this may also be a pipe.

@@ -242,7 +242,7 @@ mod tests {
         let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
         let command = || Bytes::from("do");
         // 300 is 44 + 2 · 128.
-        let commands: [(SessionCommand, u8, &[u8]); 6] = [
+        let commands: [(SessionCommand, u8, &[u8]); 5] = [
             (SessionCommand::Plain(command()), 0x30, b"do"),
             (SessionCommand::Open { nonce: 9, options }, 0x31, &[9, 1, 2]),
             (

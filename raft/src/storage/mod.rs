@@ -93,6 +93,7 @@
 //!
 //! There is no compression and no encryption.
 
+pub(crate) mod contents;
 mod disk_log;
 mod disk_reader;
 mod disk_storage;
@@ -115,7 +116,7 @@ pub(crate) mod tests;
 mod writer;
 
 pub(crate) use self::disk_log::Room;
-pub(crate) use self::recovery::contents;
+
 pub(crate) use crate::env::sync_directories_above;
 #[allow(clippy::disallowed_types, reason = "this is where users find it")]
 pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};

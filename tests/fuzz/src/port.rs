@@ -19,8 +19,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 const LAST: u64 = 1;
 
 /// The responses that a client may get.
-const RESPONSES: [&str; 8] =
-    ["Applied", "Read", "Routing", "Group", "NoGroup", "Refused", "Unknown", "Failed"];
+const RESPONSES: [&str; 9] =
+    ["Applied", "Read", "Routing", "Group", "NoGroup", "NoReplica", "Refused", "Unknown", "Failed"];
 
 /// A state that records what the library has told it. Its commands do nothing.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl Port {
             connection.send(0, &request).expect("the connection stays open");
         }
         // The commands of a connection are applied in order, so the earlier ones are decided when this one is.
-        let last = propose(0, 1, &[&[0x30][..], &[0; 16], &[2, 0xf6]].concat());
+        let last = propose(&[0], 1, &[&[0x30][..], &[0; 16], &[2, 0xf6]].concat());
         connection.send(LAST, &last).expect("the connection stays open");
         loop {
             let (id, verdict) = connection.receive().expect("the server responds");
@@ -139,7 +139,7 @@ fn protected(server: &Server<Recorder>) -> String {
 fn request(choices: &mut Choices<'_>) -> Vec<u8> {
     match choices.below(8) {
         0 => choices.bytes(100).into(),
-        1 | 2 => [vec![1, choices.byte() % 32], fields(choices)].concat(),
+        1 | 2 => [vec![1, choices.byte() % 5, choices.byte() % 16], fields(choices)].concat(),
         3 => [vec![1, 0, group(choices), choices.byte() % 8], fields(choices)].concat(),
         _ => {
             let (kind, timestamp) = (0x30 + choices.byte() % 10, [choices.byte(); 16]);
@@ -151,7 +151,8 @@ fn request(choices: &mut Choices<'_>) -> Vec<u8> {
                 _ => [vec![0xd1, 1, choices.byte() % 10], self::fields(choices)].concat(),
             };
             let command = [&[kind][..], &timestamp, &fields, &payload].concat();
-            propose(choices.of_these(&[0, 0, 0, 13]), group(choices), &command)
+            // The last kind is a request that a server has forwarded.
+            propose(choices.of_these(&[&[0][..], &[0], &[0], &[3, 4]]), group(choices), &command)
         }
     }
 }
@@ -162,8 +163,8 @@ fn group(choices: &mut Choices<'_>) -> u8 {
     if byte < 224 { 1 + byte % 3 } else { 0 }
 }
 
-fn propose(request: u8, group: u8, command: &[u8]) -> Vec<u8> {
-    [&[1, request, group, 0, 1][..], &number(command.len() as u64), command].concat()
+fn propose(request: &[u8], group: u8, command: &[u8]) -> Vec<u8> {
+    [&[1], request, &[group, 0, 1], &number(command.len() as u64), command].concat()
 }
 
 /// Returns a few numbers, which also serve as variants, lengths and booleans.

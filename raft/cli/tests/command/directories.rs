@@ -175,11 +175,18 @@ fn script(cluster: &Cluster, script: &str) -> Ran {
 }
 
 #[test]
+fn a_closed_output_does_not_change_the_exit_code() {
+    let line = "echo x > damaged; { sleep 1; $QUORATE inspect --json damaged || echo code $? >&2; } | true";
+    assert_eq!(script(&Cluster::of(1), line).errors, "code 5\n");
+}
+
+#[test]
 fn backups_go_through_pipes() {
     let cluster = Cluster::of(1);
     for line in [
         "$QUORATE backup - | $QUORATE restore - one",
         "$QUORATE backup /dev/fd/1 | $QUORATE restore /dev/fd/0 two",
+        "exec 3<>gone; rm gone; $QUORATE backup /dev/fd/3 && $QUORATE restore - four <&3",
         "mkfifo pipe; $QUORATE backup pipe & $QUORATE restore pipe three; wait $!; test -p pipe",
     ] {
         let ran = script(&cluster, line);

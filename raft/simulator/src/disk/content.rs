@@ -110,6 +110,14 @@ impl Content {
         losses
     }
 
+    /// Drops the clean pages in this range from the cache. Afterwards, programs see what a failed sync has lost there.
+    pub(super) fn evict(&mut self, bytes: Range<u64>) {
+        let end = bytes.end.min(self.durable.size()).min(self.cached.size()) / PAGE_BYTES as u64;
+        for page in (bytes.start / PAGE_BYTES as u64..end).filter(|page| !self.dirty.contains_key(page)) {
+            self.cached.set_page(page, self.durable.page(page));
+        }
+    }
+
     /// Simulates a power failure and a restart.
     pub(super) fn crash(&mut self, unsynced: Unsynced, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(unsynced, random);

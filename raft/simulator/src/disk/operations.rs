@@ -253,6 +253,15 @@ impl File for OpenFile {
         })
     }
 
+    fn evict(&self, offset: u64, length: u64) {
+        let mut machine = self.machine.lock();
+        if self.life == machine.life
+            && let Ok(content) = machine.content(self.file)
+        {
+            content.evict(offset..offset.saturating_add(length));
+        }
+    }
+
     fn is_gone_from(&self, path: &Path) -> bool {
         let machine = self.machine.lock();
         self.life == machine.life && machine.file_at(path).ok() != Some(self.file)

@@ -164,6 +164,21 @@ fn failed_sync_drops_pages_and_the_next_reports_success() {
 }
 
 #[test]
+fn a_page_that_a_failed_sync_has_lost_is_not_seen_after_it_was_evicted() {
+    for seed in 0..40 {
+        let disk = disk(seed);
+        let file = durable(&disk, &[1; 4096]);
+        file.write_at(b"new", 0).unwrap();
+        disk.fail_at(disk.statistics().operations() + 1, Fault::Broken);
+        assert!(file.sync_data().is_err());
+        file.evict(0, 4096);
+        let seen = contents(&disk);
+        disk.restart_with(Unsynced::Lost);
+        assert_eq!(contents(&disk), seen);
+    }
+}
+
+#[test]
 fn faults_of_a_kind_go_on_until_they_are_stopped() {
     let disk = disk(1);
     let file = durable(&disk, b"");

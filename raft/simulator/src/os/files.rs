@@ -144,6 +144,10 @@ impl File for OpenFile {
         self.owner.call(|| self.file.set_size(size))
     }
 
+    fn evict(&self, offset: u64, length: u64) {
+        self.file.evict(offset, length);
+    }
+
     fn is_gone_from(&self, path: &Path) -> bool {
         self.file.is_gone_from(path)
     }

@@ -230,7 +230,7 @@ fn a_download_waits_for_a_server_that_reads_it_late() {
         let _server = machine(&os, 1).start_process("server").spawn("main", start).join().unwrap();
         Client::<Large>::builder([ADDRESSES[0]]).connect().call(MIB).unwrap();
         let mut reader = RawClient::connect(ADDRESSES[0], &TcpOptions::default(), 60 * SECOND).unwrap();
-        reader.send(0, &[1, 7]).unwrap();
+        reader.send(0, &[1, 2, 5]).unwrap();
         sleep(30 * SECOND);
         while reader.receive().unwrap().1 != Verdict::Served("Done".to_owned()) {}
     });

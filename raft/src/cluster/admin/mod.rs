@@ -54,8 +54,8 @@ impl Cluster {
             return refusal.unwrap_or(Response::refused(RefusalReason::Busy));
         }
         let cluster = Arc::clone(self);
-        let begin =
-            || (spawn_operation(move |blocked_on| cluster.execute(id, &command, blocked_on)), Instant::now());
+        let execute = move |blocked_on: &BlockedOn| cluster.execute(id, &command, blocked_on);
+        let begin = || (spawn_operation("a server has begun it", execute), Instant::now());
         let (operation, asked) = operations.entry(id).or_insert_with(begin);
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {

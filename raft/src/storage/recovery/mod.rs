@@ -5,7 +5,6 @@
 //! missing, or both copies of a record are lost. The writes between two gaps are replayed by themselves, like a log whose
 //! older segments were deleted. A log can be opened if it has no gap in the segments that it still needs.
 
-pub(crate) mod contents;
 pub(super) mod walk;
 mod window;
 

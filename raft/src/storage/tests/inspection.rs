@@ -4,7 +4,7 @@ use std::fs;
 
 use super::{files::*, *};
 use crate::storage::{
-    DiskReader, LocalFileSystem, OfflineLog, SegmentCondition, inspect, recovery::contents::LogContents,
+    DiskReader, LocalFileSystem, OfflineLog, SegmentCondition, contents::LogContents, inspect,
 };
 
 /// Creates a log with at least three segments that was compacted once.

@@ -204,7 +204,8 @@ pub(super) fn rebuild_meanwhile(cluster: &mut ServerCluster, group: usize, targe
 pub(in crate::servers) fn check_digests(cluster: &mut ServerCluster) -> Step {
     for comparison in verify(cluster)? {
         // A user's state need not have a digest, and a plan for it may have a network that is too slow.
-        if !comparison.unchecked.is_empty() && !comparison.is_alone() && !workload::exists() {
+        let has_one_replica = comparison.states.is_empty() && comparison.unchecked.len() == 1;
+        if !comparison.unchecked.is_empty() && !has_one_replica && !workload::exists() {
             return Err(cluster.context.violate(
                 0,
                 DETECTION,

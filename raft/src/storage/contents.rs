@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Listing, Reading, Replay};
+use super::recovery::{Listing, Reading, Replay};
 use crate::{
     consensus::{EntryId, LogIndex},
     env::FileSystem,
