@@ -83,7 +83,7 @@ pub enum CallError {
     /// The server could not answer the read. The text says why.
     #[error("{0}")]
     ReadFailed(Arc<str>),
-    /// The state has failed at the command, and an operator has [skipped](crate::client::Admin::skip) it. It has
+    /// The state has failed at the command, and an operator has [skipped](crate::admin::GroupAdmin::skip) it. It has
     /// not taken effect, and never will.
     #[error(
         "the state machine has failed at this command, and an operator has skipped it: do not send it again"

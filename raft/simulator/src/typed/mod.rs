@@ -105,7 +105,7 @@ pub trait TypedWorkload: 'static {
     }
 
     /// Is called with what a thread on this node sees that waits for leadership, like
-    /// [`Server::leadership`](quorate::Server::leadership). Use it to simulate work that only the leader may do: see
+    /// [`Group::leadership`](quorate::Group::leadership). Use it to simulate work that only the leader may do: see
     /// [`Leadership`].
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);

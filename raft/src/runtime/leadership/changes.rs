@@ -10,7 +10,7 @@ use crate::runtime::{
 };
 
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.
-/// [`Handle::leadership`] and [`Server::leadership`](crate::Server::leadership) create one.
+/// [`Handle::leadership`] creates one.
 ///
 /// [`next`](Iterator::next) blocks until the next change, and returns `None` when the node has stopped. Starts and ends
 /// always alternate. A program that calls it rarely may miss a start together with its end, but never only one of them.
