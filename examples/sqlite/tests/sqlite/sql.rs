@@ -208,7 +208,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
         barrier.wait();
         // The read is running, and neither commands nor the backup wait for it.
         let written = server.call(execute("INSERT INTO t VALUES (1), (2)"));
-        let saved = server.backup(data.path().join("backup")).wait(crate::processes::PATIENCE);
+        let saved = server.admin().backup(data.path().join("backup")).wait(crate::processes::PATIENCE);
         barrier.wait();
         assert!(written.unwrap().is_ok() && saved.is_ok(), "{saved:?}");
     });
