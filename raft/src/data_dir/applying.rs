@@ -33,7 +33,7 @@ use crate::{
     util::{atomic_file, codec, resource_errors::is_damage},
 };
 
-/// The size of a record: a checksum, the length of the value, and the encoded group, index and mark, followed by zeros.
+/// The size of a record: a checksum, the length of the value, and the encoded group and its [`Record`], followed by zeros.
 const RECORD_BYTES: usize = 64;
 
 /// The call of a method for the entry at `index` of the log.
@@ -52,16 +52,20 @@ enum Mark {
     Call(Call),
     /// It makes this call, during which the process has ended last time.
     CallAgain(Call),
+    /// It has refused this call. The next start tries it once more, perhaps with a corrected program.
+    Refused(Call),
 }
 
 /// What the file says about one group.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Record {
     /// The number of the record in the file.
     position: u64,
     /// The last entry that the replica had applied when it was stopped.
     applied: u64,
     mark: Option<Mark>,
+    /// The number of the start that has written the mark.
+    start: u64,
 }
 
 /// The file `applying`.
@@ -73,6 +77,9 @@ pub(crate) struct Applying {
     free: Mutex<Vec<u64>>,
     /// The position after the last record.
     end: AtomicU64,
+    /// The number of this start, and of the last one that has ended while a replica had a mark.
+    start: u64,
+    last_abort: Option<u64>,
 }
 
 /// Writes the marks of one replica.
@@ -98,16 +105,25 @@ impl Applying {
         });
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
-            let (group, applied, mark) = codec::decode(value.get(..usize::from(*length))?).ok()?;
-            Some((group, Record { position, applied, mark }))
+            let (group, applied, mark, start) = codec::decode(value.get(..usize::from(*length))?).ok()?;
+            Some((group, Record { position, applied, mark, start }))
         });
         let end = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
-        Self { records: Mutex::new(records.collect()), free: Mutex::default(), end, files, path }
+        let records: BTreeMap<_, _> = records.collect();
+        let start = records.values().map(|it| it.start.saturating_add(1)).max().unwrap_or(0);
+        let aborted = records.values().filter(|it| !matches!(it.mark, None | Some(Mark::Refused(_))));
+        let last_abort = aborted.map(|it| it.start).max();
+        Self { records: Mutex::new(records), free: Mutex::default(), end, files, path, start, last_abort }
     }
 
     /// Returns the tracker for a replica that starts with a log up to `until`.
     pub(crate) fn track(self: &Arc<Self>, group: GroupId, until: u64) -> AbortTracker {
-        let found = self.records.lock().get(&group).and_then(|record| record.mark);
+        let found = self.records.lock().get(&group).and_then(|record| match record.mark {
+            // A call of another group may have ended the process. If this one were tried again, the two would take turns for ever.
+            Some(Mark::Refused(call)) if Some(record.start) <= self.last_abort => Some(Mark::CallAgain(call)),
+            Some(Mark::Refused(call)) => Some(Mark::Call(call)),
+            mark => mark,
+        });
         AbortTracker { applying: Arc::clone(self), group, until, found, written: None }
     }
 
@@ -133,16 +149,16 @@ impl Applying {
 
     /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
-        let Record { position, applied, mark } = {
+        let Record { position, applied, mark, start } = {
             let position =
                 || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
-            let new = || Record { position: position(), applied: 0, mark: None };
+            let new = || Record { position: position(), ..Record::default() };
             let mut records = self.records.lock();
             let record = records.entry(group).or_insert_with(new);
             change(record);
             *record
         };
-        let mut value = codec::encode(&(group, applied, mark)).to_vec();
+        let mut value = codec::encode(&(group, applied, mark, start)).to_vec();
         value.insert(0, u8::try_from(value.len()).unwrap_or_default());
         value.resize(RECORD_BYTES - size_of::<u32>(), 0);
         // Another replica may create the file at the same moment.
@@ -162,8 +178,8 @@ impl AbortTracker {
             None => Mark::Batch,
             Some(Mark::Call(found)) if found == call => Mark::CallAgain(call),
             Some(Mark::CallAgain(found)) if found == call => {
-                // This stays in the file. So the next start tries the call once more, perhaps with a corrected program.
-                let _written = self.write(Some(Mark::Call(call)), false);
+                // This stays in the file.
+                let _written = self.write(Some(Mark::Refused(call)), false);
                 self.written = None;
                 return false;
             }
@@ -184,7 +200,7 @@ impl AbortTracker {
     }
 
     fn write(&self, mark: Option<Mark>, syncs: bool) -> io::Result<()> {
-        self.applying.write(self.group, syncs, |record| record.mark = mark)
+        self.applying.write(self.group, syncs, |it| (it.mark, it.start) = (mark, self.applying.start))
     }
 }
 
@@ -229,6 +245,17 @@ mod tests {
         let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
         assert_eq!(refused, [None, None, None, Some(7), None, Some(7)]);
         assert_eq!([None; 2].map(|ends_at| run(directory.path(), ends_at)), [None; 2], "the bug is fixed");
+    }
+
+    #[test]
+    fn calls_of_two_groups_that_end_the_process_are_both_refused_in_the_end() {
+        let directory = tempfile::tempdir().unwrap();
+        let stays_up = |(): ()| {
+            let applying = Arc::new(Applying::open(env::file_system(), directory.path().join("applying")));
+            let call = Call { index: 1, method: Method::Apply };
+            [1, 2].into_iter().all(|group| !applying.track(GroupId(group), 1).begin(call))
+        };
+        assert_eq!([(); 8].map(stays_up), [false, false, false, false, false, false, true, false]);
     }
 
     #[test]

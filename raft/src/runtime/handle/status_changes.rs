@@ -29,33 +29,20 @@ impl StatusChanges {
     pub(crate) const fn new(node: Arc<Shared>) -> Self {
         Self { node, last: None }
     }
-
-    /// Returns the status if something important has changed since the last call. Does not block.
-    pub fn try_next(&mut self) -> Option<NodeStatus> {
-        if self.has_ended() {
-            return None;
-        }
-        let status = self.node.status();
-        if self.last.as_ref().is_some_and(|last| !status.differs_from(last)) {
-            return None;
-        }
-        self.last = Some(status.clone());
-        Some(status)
-    }
-
-    fn has_ended(&self) -> bool {
-        self.last.as_ref().is_some_and(|last| last.stopped.is_some())
-    }
 }
 
 impl Iterator for StatusChanges {
     type Item = NodeStatus;
 
     fn next(&mut self) -> Option<NodeStatus> {
-        let node = Arc::clone(&self.node);
-        node.notifier.wait_for(|| match self.try_next() {
-            None if !self.has_ended() => ControlFlow::Continue(Duration::MAX),
-            change => ControlFlow::Break(change),
-        })
+        let last = self.last.as_ref();
+        if last.is_some_and(|last| last.stopped.is_some()) {
+            return None;
+        }
+        self.last = Some(self.node.notifier.wait_for(|| match self.node.status() {
+            status if last.is_none_or(|last| status.differs_from(last)) => ControlFlow::Break(status),
+            _ => ControlFlow::Continue(Duration::MAX),
+        }));
+        self.last.clone()
     }
 }
