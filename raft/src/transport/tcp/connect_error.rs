@@ -44,7 +44,7 @@ impl ConnectError {
         reason.error(format!("it refused this node: {}", reason.advice()))
     }
 
-    /// Returns the reason that the statistics count, and that a refused caller is told.
+    /// Returns the reason for the refusal. It is counted in the statistics, and sent to the caller.
     pub(super) const fn refusal(&self) -> ConnectionRefusal {
         match self {
             Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
