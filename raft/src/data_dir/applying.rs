@@ -8,14 +8,16 @@
 //!
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
 //! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
-//! operating system keeps what a process has written. Each start that finds a mark looks more closely than the last one.
-//! One crash is not enough to blame a call, because the process may have been killed.
+//! operating system keeps what a process has written. After a start that finds any mark, the marks name single calls.
+//!
+//! A call during which the process has ended is a **suspect** until it returns. One end is not enough to blame it, because the
+//! process may have been killed, or ended by a call of another group. After the second, the call is refused.
 //!
 //! The file only helps. So errors and damaged records are ignored.
 
 use std::{
     collections::BTreeMap,
-    io,
+    io, mem,
     path::PathBuf,
     sync::{
         Arc,
@@ -34,7 +36,10 @@ use crate::{
 };
 
 /// The size of a record: a checksum, the length of the value, and the encoded group and its [`Record`], followed by zeros.
-const RECORD_BYTES: usize = 64;
+const RECORD_BYTES: usize = 128;
+
+/// How many suspects fit into a record.
+const MAX_SUSPECTS: usize = 8;
 
 /// The call of a method for the entry at `index` of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,22 +55,18 @@ enum Mark {
     Batch,
     /// It makes this call. This costs a write for each call.
     Call(Call),
-    /// It makes this call, during which the process has ended last time.
-    CallAgain(Call),
-    /// It has refused this call. The next start tries it once more, perhaps with a corrected program.
-    Refused(Call),
 }
 
 /// What the file says about one group.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Record {
     /// The number of the record in the file.
     position: u64,
     /// The last entry that the replica had applied when it was stopped.
     applied: u64,
     mark: Option<Mark>,
-    /// The number of the start that has written the mark.
-    start: u64,
+    /// The suspects, each as often as the process has ended during it.
+    suspects: Vec<Call>,
 }
 
 /// The file `applying`.
@@ -77,9 +78,8 @@ pub(crate) struct Applying {
     free: Mutex<Vec<u64>>,
     /// The position after the last record.
     end: AtomicU64,
-    /// The number of this start, and of the last one that has ended while a replica had a mark.
-    start: u64,
-    last_abort: Option<u64>,
+    /// Whether the last run has ended while a replica had a mark.
+    was_aborted: bool,
 }
 
 /// Writes the marks of one replica.
@@ -88,10 +88,21 @@ pub(crate) struct AbortTracker {
     group: GroupId,
     /// The last entry that the log had at the start.
     pub(crate) until: u64,
-    /// What the replica was doing when the process ended last time.
-    found: Option<Mark>,
+    /// The suspects at the start.
+    suspects: Vec<Call>,
     /// What the file says now.
     written: Option<Mark>,
+}
+
+impl Record {
+    fn on_start(&mut self, was_aborted: bool) {
+        if let Some(Mark::Call(call)) = self.mark.take() {
+            self.suspects.insert(0, call);
+        }
+        // The program may have been corrected, so a refused call gets another try. After an abort it must not get one, or the
+        // calls of two groups would take turns at ending the process.
+        self.suspects.truncate(if was_aborted { MAX_SUSPECTS } else { 1 });
+    }
 }
 
 impl Applying {
@@ -105,26 +116,26 @@ impl Applying {
         });
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
-            let (group, applied, mark, start) = codec::decode(value.get(..usize::from(*length))?).ok()?;
-            Some((group, Record { position, applied, mark, start }))
+            let (group, applied, mark, suspects) = codec::decode(value.get(..usize::from(*length))?).ok()?;
+            Some((group, Record { position, applied, mark, suspects }))
         });
         let end = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
         let records: BTreeMap<_, _> = records.collect();
-        let start = records.values().map(|it| it.start.saturating_add(1)).max().unwrap_or(0);
-        let aborted = records.values().filter(|it| !matches!(it.mark, None | Some(Mark::Refused(_))));
-        let last_abort = aborted.map(|it| it.start).max();
-        Self { records: Mutex::new(records), free: Mutex::default(), end, files, path, start, last_abort }
+        let was_aborted = records.values().any(|record| record.mark.is_some());
+        let marked = records.iter().filter(|(_, it)| it.mark.is_some() || !it.suspects.is_empty());
+        let marked: Vec<_> = marked.map(|(group, _)| *group).collect();
+        let applying =
+            Self { records: Mutex::new(records), free: Mutex::default(), end, files, path, was_aborted };
+        for group in marked {
+            let _written = applying.write(group, false, |record| record.on_start(was_aborted));
+        }
+        applying
     }
 
     /// Returns the tracker for a replica that starts with a log up to `until`.
     pub(crate) fn track(self: &Arc<Self>, group: GroupId, until: u64) -> AbortTracker {
-        let found = self.records.lock().get(&group).and_then(|record| match record.mark {
-            // A call of another group may have ended the process. If this one were tried again, the two would take turns for ever.
-            Some(Mark::Refused(call)) if Some(record.start) <= self.last_abort => Some(Mark::CallAgain(call)),
-            Some(Mark::Refused(call)) => Some(Mark::Call(call)),
-            mark => mark,
-        });
-        AbortTracker { applying: Arc::clone(self), group, until, found, written: None }
+        let suspects = self.records.lock().get(&group).map(|it| it.suspects.clone()).unwrap_or_default();
+        AbortTracker { applying: Arc::clone(self), group, until, suspects, written: None }
     }
 
     /// Returns the last entry that the group's replica had applied when it was stopped, or 0.
@@ -149,16 +160,16 @@ impl Applying {
 
     /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
-        let Record { position, applied, mark, start } = {
+        let Record { position, applied, mark, suspects } = {
             let position =
                 || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
             let new = || Record { position: position(), ..Record::default() };
             let mut records = self.records.lock();
             let record = records.entry(group).or_insert_with(new);
             change(record);
-            *record
+            record.clone()
         };
-        let mut value = codec::encode(&(group, applied, mark, start)).to_vec();
+        let mut value = codec::encode(&(group, applied, mark, suspects)).to_vec();
         value.insert(0, u8::try_from(value.len()).unwrap_or_default());
         value.resize(RECORD_BYTES - size_of::<u32>(), 0);
         // Another replica may create the file at the same moment.
@@ -172,35 +183,30 @@ impl Applying {
 }
 
 impl AbortTracker {
-    /// Records that `call` begins. Returns `false` instead if the process has ended during this call twice in a row.
+    /// Records that `call` begins. Returns `false` instead if the process has ended during this call twice.
     pub(crate) fn begin(&mut self, call: Call) -> bool {
-        let mark = match self.found {
-            None => Mark::Batch,
-            Some(Mark::Call(found)) if found == call => Mark::CallAgain(call),
-            Some(Mark::CallAgain(found)) if found == call => {
-                // This stays in the file.
-                let _written = self.write(Some(Mark::Refused(call)), false);
-                self.written = None;
-                return false;
-            }
-            Some(_) => Mark::Call(call),
-        };
-        if self.written.replace(mark) != Some(mark) {
-            let _written = self.write(Some(mark), false);
-        }
-        true
+        let is_allowed = self.suspects.iter().filter(|it| **it == call).count() < 2;
+        let names_calls = self.applying.was_aborted || !self.suspects.is_empty();
+        self.set(is_allowed.then_some(if names_calls { Mark::Call(call) } else { Mark::Batch }));
+        is_allowed
     }
 
     /// Records that the calls of a batch have returned.
     pub(crate) fn end_batch(&mut self) {
-        if self.written.take().is_some() {
-            // Without a sync, a power failure could bring back a mark that makes the next start refuse a call.
-            let _written = self.write(None, matches!(self.found, Some(Mark::Call(_) | Mark::CallAgain(_))));
-        }
+        self.set(None);
     }
 
-    fn write(&self, mark: Option<Mark>, syncs: bool) -> io::Result<()> {
-        self.applying.write(self.group, syncs, |it| (it.mark, it.start) = (mark, self.applying.start))
+    fn set(&mut self, mark: Option<Mark>) {
+        if mem::replace(&mut self.written, mark) == mark {
+            return;
+        }
+        // Without a sync, a power failure could bring back a mark that makes the next start refuse a call.
+        let syncs = mark.is_none() && !self.suspects.is_empty();
+        let _written = self.applying.write(self.group, syncs, |record| {
+            if let Some(Mark::Call(returned)) = mem::replace(&mut record.mark, mark) {
+                record.suspects.retain(|it| *it != returned && it.index >= returned.index);
+            }
+        });
     }
 }
 
@@ -248,14 +254,22 @@ mod tests {
     }
 
     #[test]
-    fn calls_of_two_groups_that_end_the_process_are_both_refused_in_the_end() {
-        let directory = tempfile::tempdir().unwrap();
-        let stays_up = |(): ()| {
-            let applying = Arc::new(Applying::open(env::file_system(), directory.path().join("applying")));
-            let call = Call { index: 1, method: Method::Apply };
-            [1, 2].into_iter().all(|group| !applying.track(GroupId(group), 1).begin(call))
-        };
-        assert_eq!([(); 8].map(stays_up), [false, false, false, false, false, false, true, false]);
+    fn calls_of_two_groups_that_end_the_process_are_both_refused_after_five_starts() {
+        // Bit `n` of `winners` says which group is the first to reach its fatal call at start `n`.
+        for winners in 0..64_u32 {
+            let directory = tempfile::tempdir().unwrap();
+            let stays_up = |start: u32| {
+                let applying =
+                    Arc::new(Applying::open(env::file_system(), directory.path().join("applying")));
+                let first = winners >> start & 1;
+                let mut trackers = [first, 1 - first].map(|it| applying.track(GroupId(it + 1), 9));
+                let call = |index| Call { index, method: Method::Apply };
+                // The slower group is interrupted at an earlier call.
+                assert!((1..=1 + u64::from(start % 3)).all(|index| trackers[1].begin(call(index))));
+                trackers.iter_mut().all(|tracker| !(1..=5).all(|index| tracker.begin(call(index))))
+            };
+            assert_eq!((0..6).position(stays_up), Some(5), "{winners:b}");
+        }
     }
 
     #[test]
@@ -268,9 +282,9 @@ mod tests {
     }
 
     #[test]
-    fn kills_at_different_calls_make_no_call_suspect() {
+    fn a_call_that_has_returned_is_no_suspect() {
         let directory = tempfile::tempdir().unwrap();
-        for ends_at in [3, 4, 3, 4, 9, 2, 1] {
+        for ends_at in [3, 4, 5, 4, 9, 2, 1, 3, 2] {
             assert_eq!(run(directory.path(), Some(ends_at)), None);
         }
     }

@@ -146,7 +146,7 @@ impl<S> Handle<S> {
     /// [`StatusChanges`].
     #[must_use]
     pub fn status_changes(&self) -> StatusChanges {
-        StatusChanges::new(Arc::clone(&self.shared))
+        StatusChanges { node: Arc::clone(&self.shared), last: None }
     }
 
     /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader. Use it

@@ -21,14 +21,8 @@ use crate::runtime::{shared::Shared, status::NodeStatus};
 /// # }
 /// ```
 pub struct StatusChanges {
-    node: Arc<Shared>,
-    last: Option<NodeStatus>,
-}
-
-impl StatusChanges {
-    pub(crate) const fn new(node: Arc<Shared>) -> Self {
-        Self { node, last: None }
-    }
+    pub(super) node: Arc<Shared>,
+    pub(super) last: Option<NodeStatus>,
 }
 
 impl Iterator for StatusChanges {
