@@ -186,6 +186,8 @@ pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, vi
     let has_replica =
         groups.any(|group| group.servers.contains(&address) || group.learners.contains(&address));
     require(has_replica, "without a named group, the new server would catch up at once")?;
+    let is_voter = status.as_ref().is_some_and(|status| status.is_voter());
+    require(is_voter, "the successor of a read replica joins without waiting for the named groups")?;
     let goal =
         cluster.operators.prepare_replacement(&mut cluster.hosts, 0, Target::Machine(old as u64 + 1))?;
     let Goal::Replace { new, .. } = goal else { return Ok(()) };
