@@ -2,7 +2,7 @@
 
 use std::{
     any::Any,
-    io::{self, IoSlice},
+    io,
     net::{Shutdown, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -104,12 +104,7 @@ pub trait Network {
     fn read(&self, socket: Descriptor, buffer: &mut [u8], timeout: Option<Duration>) -> io::Result<usize>;
 
     /// Writes some bytes.
-    fn write(
-        &self,
-        socket: Descriptor,
-        slices: &[IoSlice<'_>],
-        timeout: Option<Duration>,
-    ) -> io::Result<usize>;
+    fn write(&self, socket: Descriptor, bytes: &[u8], timeout: Option<Duration>) -> io::Result<usize>;
 
     /// Ends one direction of a connection, or both.
     fn shutdown(&self, socket: Descriptor, how: Shutdown) -> io::Result<()>;

@@ -3,7 +3,7 @@
 //! All methods that return an [`io::Result`] fail with the error of the operating system.
 
 use std::{
-    io::{self, IoSlice, Read, Write},
+    io::{self, Read, Write},
     net::{self as real, Shutdown, SocketAddr, ToSocketAddrs},
     sync::Arc,
     time::Duration,
@@ -177,30 +177,6 @@ impl TcpStream {
             Socket::Simulated(own) => own.set(timeout, |options| &mut options.write_timeout),
         }
     }
-
-    /// Returns whether [`try_write_vectored`](Self::try_write_vectored) can succeed. Only Linux has a send that does not
-    /// wait on a blocking socket. A simulation behaves like Linux everywhere.
-    #[must_use]
-    pub fn supports_try_write(&self) -> bool {
-        cfg!(target_os = "linux") || matches!(self.0, Socket::Simulated(_))
-    }
-
-    /// Writes as much as the connection takes without waiting, even if the socket is blocking.
-    pub fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &self.0 {
-            #[cfg(target_os = "linux")]
-            Socket::Real(stream) => {
-                use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
-                // The system refuses more slices than this (`IOV_MAX`).
-                let slices = slices.get(..1024).unwrap_or(slices);
-                let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-                Ok(sendmsg(stream, slices, &mut SendAncillaryBuffer::default(), flags)?)
-            }
-            #[cfg(not(target_os = "linux"))]
-            Socket::Real(_) => Err(io::ErrorKind::WouldBlock.into()),
-            Socket::Simulated(own) => network()?.write(own.descriptor, slices, Some(Duration::ZERO)),
-        }
-    }
 }
 
 impl Read for &TcpStream {
@@ -218,15 +194,8 @@ impl Write for &TcpStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &self.0 {
             Socket::Real(stream) => (&*stream).write(bytes),
-            Socket::Simulated(_) => self.write_vectored(&[IoSlice::new(bytes)]),
-        }
-    }
-
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &self.0 {
-            Socket::Real(stream) => (&*stream).write_vectored(slices),
             Socket::Simulated(own) => {
-                network()?.write(own.descriptor, slices, own.timeout(|set| set.write_timeout))
+                network()?.write(own.descriptor, bytes, own.timeout(|set| set.write_timeout))
             }
         }
     }

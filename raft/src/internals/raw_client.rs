@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::{
     group::GroupId,
@@ -10,14 +10,14 @@ use crate::{
     runtime::Consistency,
     sessions::SessionCommand,
     transport::tcp::{
-        ReadHalf, Role, TcpOptions, WriteHalf, connect_to_server,
+        Role, TcpOptions, WriteHalf, connect_to_server,
         frame::{self, FrameReader, Kind},
     },
 };
 
 /// One connection to a server.
 pub struct RawClient {
-    frames: FrameReader<ReadHalf>,
+    frames: FrameReader,
     writing: WriteHalf,
 }
 
@@ -87,8 +87,7 @@ impl RawClient {
             Load::Watch => read(Read::Watch { command: command.clone(), seen: Bytes::new() }),
             Load::State => read(Read::State),
         };
-        let mut frame = BytesMut::new();
-        frame::put(&mut frame, Kind::Request, &protocol::encode(0, &request.to(group)));
+        let frame = frame::encode(Kind::Request, &protocol::encode(0, &request.to(group)));
         self.send_unframed(&frame.repeat(count))
     }
 

@@ -1,13 +1,13 @@
 //! The connection of one client. Its thread also serves other connections, so nothing here may block.
 
 use std::{
-    io::{self, ErrorKind, Read as _, Write as _},
+    io::{self, ErrorKind, Read as _},
     mem,
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
     Shared,
@@ -15,11 +15,11 @@ use super::{
     requests::{Requests, Serving},
 };
 use crate::{
-    env::{Instant, net::Event},
+    env::Instant,
     health::event,
     protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
     transport::tcp::{
-        ClientConnection, Codec, Role, Socket,
+        self, ReadHalf, Role, WriteHalf,
         frame::{self, FrameError, Kind},
     },
 };
@@ -54,30 +54,22 @@ const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The connection of one client.
 pub(super) struct Connection {
-    socket: Socket,
-    codec: Arc<dyn Codec>,
+    /// Its data are the requests that have arrived. The last one may be incomplete.
+    pub(super) reading: ReadHalf,
+    /// It holds the next piece of the responses, or a pong.
+    writing: WriteHalf,
     /// The role that the client has proved.
     pub(super) role: Role,
-    /// Whether there may be something to read.
-    is_readable: bool,
-    /// Whether the client has closed its side of the connection. Bytes may still be left to read.
-    is_ending: bool,
     /// Whether all bytes of the client were read. The connection is closed after the last response.
     has_ended: bool,
-    /// Requests that have arrived. The last one may be incomplete.
-    input: Vec<u8>,
-    /// The charge for the first request in `input`, and since when that has been incomplete.
+    /// The charge for the first request that has arrived, and since when that has been incomplete.
     admitted: Option<(Charge, Instant)>,
-    /// Whether the first request in `input` waits for memory. Nothing is read meanwhile.
+    /// Whether the first request that has arrived waits for memory. Nothing is read meanwhile.
     is_throttled: bool,
     pub(super) requests: Requests,
     /// The responses that are being sent.
     responses: Option<Responses>,
-    /// Their next piece, or a pong, encrypted.
-    output: Vec<u8>,
-    /// The number of bytes of `output` that were sent.
-    sent: usize,
-    /// The time since which the client has not read anything of `output`.
+    /// The time since which the client has not read anything of what waits for it.
     stalled_since: Option<Instant>,
     /// The time of the last received byte or response, or of the connection's beginning.
     pub(super) last_used: Instant,
@@ -115,22 +107,18 @@ pub(super) enum Next {
 }
 
 impl Connection {
-    pub(super) fn new(connection: ClientConnection, requests: Requests) -> Self {
-        let ClientConnection { socket, codec, input } = connection;
+    pub(super) fn new(connection: tcp::Connection, requests: Requests) -> Self {
+        let tcp::Connection { reading, writing } = connection;
         Self {
-            socket,
-            role: codec.role(),
-            codec,
-            is_readable: true,
-            is_ending: false,
+            role: reading.codec.role(),
+            reading,
+            writing,
             has_ended: false,
-            input,
             admitted: None,
             is_throttled: false,
             requests,
             responses: None,
-            output: Vec::new(),
-            sent: 0,
+
             stalled_since: None,
             last_used: Instant::now(),
             is_incomplete: false,
@@ -142,18 +130,13 @@ impl Connection {
         }
     }
 
-    pub(super) fn on_event(&mut self, event: &Event) {
-        self.is_readable |= event.is_readable;
-        self.is_ending |= event.is_closed;
-    }
-
     /// Returns whether the client waits for no response, or only for changes. It may have begun to send a request.
     pub(super) fn is_idle(&self) -> bool {
         self.requests.is_idle() && !self.is_sending()
     }
 
     pub(super) fn is_sending(&self) -> bool {
-        self.responses.is_some() || !self.output.is_empty()
+        self.responses.is_some() || self.writing.unsent_bytes() > 0
     }
 
     /// If the client is slow to send a request or to read its responses, returns how many of the bytes that the
@@ -165,7 +148,7 @@ impl Connection {
             (Some(responses), _) if is_old(responses.since) => {
                 (responses.size - responses.rest.len(), !self.stalled_since.is_some_and(is_old))
             }
-            (None, Some((_, since))) if is_old(*since) => (self.input.len(), !is_old(self.last_used)),
+            (None, Some((_, since))) if is_old(*since) => (self.reading.data.len(), !is_old(self.last_used)),
             _ => return None,
         };
         let account = &self.requests.account;
@@ -219,9 +202,7 @@ impl Connection {
     /// Does everything that is possible without blocking. `buffer` is for reading.
     pub(super) fn run(&mut self, shared: &Shared, buffer: &mut [u8]) -> Result<Next, FrameError> {
         if mem::take(&mut self.is_pong_due) {
-            let mut pong = BytesMut::new();
-            frame::put(&mut pong, Kind::Pong, &[]);
-            self.codec.seal(&pong, &mut self.output)?;
+            self.writing.push(&frame::encode(Kind::Pong, &[]))?;
         }
         let (begin, mut has_read) = (Instant::now(), false);
         for step in 0..STEPS_PER_TURN {
@@ -236,7 +217,7 @@ impl Connection {
                 continue;
             }
             let mut has_progressed = self.take_requests(shared)?;
-            if self.may_read() && self.read(buffer)? {
+            if self.may_read() && !self.has_ended && self.read(buffer)? {
                 self.take_requests(shared)?;
                 (has_progressed, has_read) = (true, true);
             }
@@ -262,7 +243,7 @@ impl Connection {
         let mut taken = 0;
         self.is_throttled = false;
         while self.requests.has_room()
-            && let Some(size) = frame::size_of_first(&self.input[taken..], shared.max_bytes)?
+            && let Some(size) = frame::size_of_first(&self.reading.data[taken..], shared.max_bytes)?
         {
             // The whole request is charged before it is read. Otherwise parts of requests could use up the memory.
             let (charge, since) = self.admitted.take().unzip();
@@ -270,10 +251,11 @@ impl Connection {
                 self.is_throttled = true;
                 break;
             };
-            let Some((kind, body, length)) = frame::first_of(&self.input[taken..], shared.max_bytes)? else {
+            let Some((kind, body, length)) = frame::first_of(&self.reading.data[taken..], shared.max_bytes)?
+            else {
                 if since.is_none() && size > KEPT_BYTES {
                     // This leaves room for the last read, so that the buffer does not double.
-                    self.input.reserve_exact(size + KEPT_BYTES);
+                    self.reading.data.reserve_exact(size + KEPT_BYTES);
                 }
                 self.admitted = Some((charge, since.unwrap_or_else(Instant::now)));
                 break;
@@ -285,11 +267,12 @@ impl Connection {
             self.requests.add(id, charge, serving);
             taken += length;
         }
-        self.input.drain(..taken);
-        let has_rest = !self.input.is_empty() || self.codec.has_incomplete_record();
+        self.reading.data.drain(..taken);
+        let has_rest = !self.reading.data.is_empty() || self.reading.codec.has_incomplete_record();
         self.is_incomplete = has_rest && self.may_read();
         if taken > 0 {
-            self.input
+            self.reading
+                .data
                 .shrink_to(self.admitted.as_ref().map_or(0, |(charge, _)| charge.amount()) + 2 * KEPT_BYTES);
         }
         Ok(taken > 0)
@@ -315,7 +298,8 @@ impl Connection {
 
     fn report_forbidden(&self, needs: Role, shared: &Shared) {
         shared.control.forbidden.fetch_add(1, Ordering::Relaxed);
-        let caller = self.socket.peer_addr().map_or_else(|_| "a caller".to_owned(), |from| from.to_string());
+        let caller =
+            self.reading.socket().peer_addr().map_or_else(|_| "a caller".to_owned(), |from| from.to_string());
         event!(
             shared.conditions,
             "request_forbidden",
@@ -328,48 +312,25 @@ impl Connection {
 
     /// Reads bytes that have arrived. Returns whether there were any.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
-        while self.is_readable && !self.has_ended {
-            match self.socket.read(buffer) {
-                Ok(0) => self.has_ended = true,
-                Ok(read) => {
-                    // If more bytes arrive, there is another event. But there is no second event for the end of the
-                    // connection.
-                    self.is_readable = read == buffer.len() || self.is_ending;
-                    (self.has_received, self.last_used) = (true, Instant::now());
-                    self.codec.open(&buffer[..read], &mut self.input)?;
-                    return Ok(true);
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        match self.reading.try_fill(buffer) {
+            Ok(true) => (self.has_received, self.last_used) = (true, Instant::now()),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => self.has_ended = true,
+            nothing => return nothing,
         }
-        Ok(false)
+        Ok(!self.has_ended)
     }
 
     /// Sends as much of the next piece as possible without blocking. Returns whether all of it was sent.
     fn send(&mut self) -> io::Result<bool> {
-        if let Some(Responses { rest, .. }) = self.responses.as_mut().filter(|_| self.output.is_empty()) {
-            self.codec.seal(&rest.split_to(rest.len().min(PIECE_BYTES)), &mut self.output)?;
+        if let Some(Responses { rest, .. }) =
+            self.responses.as_mut().filter(|_| self.writing.unsent_bytes() == 0)
+        {
+            self.writing.push(&rest.split_to(rest.len().min(PIECE_BYTES)))?;
         }
-        while self.sent < self.output.len() {
-            match (&*self.socket).write(&self.output[self.sent..]) {
-                Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(sent) => {
-                    self.sent += sent;
-                    self.stalled_since = None;
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.stalled_since.get_or_insert_with(Instant::now);
-                    return Ok(false);
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.output.clear();
-        self.sent = 0;
-        self.responses.take_if(|responses| responses.rest.is_empty());
-        Ok(true)
+        let (unsent, is_sent) = (self.writing.unsent_bytes(), self.writing.try_flush()?);
+        let stalled_since = self.stalled_since.filter(|_| self.writing.unsent_bytes() == unsent);
+        self.stalled_since = (!is_sent).then(|| stalled_since.unwrap_or_else(Instant::now));
+        self.responses.take_if(|responses| is_sent && responses.rest.is_empty());
+        Ok(is_sent)
     }
 }

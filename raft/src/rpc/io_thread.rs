@@ -22,11 +22,8 @@ use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
     runtime::{Completion, Outcome, Ticket, panic_message},
-    transport::tcp::{ClientConnection, Role},
+    transport::tcp::{self, READ_BYTES, Role},
 };
-
-/// The maximum number of bytes that are read from one connection at a time.
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// The interval of [pongs](Connection::tick), and of the checks for connections that are
 /// [overdue](Connection::overdue).
@@ -49,7 +46,7 @@ pub(super) struct IoThread {
 /// The new clients of an I/O thread.
 pub(super) struct Queue {
     /// `None` if the thread has ended or must end.
-    accepted: Mutex<Option<Vec<ClientConnection>>>,
+    accepted: Mutex<Option<Vec<tcp::Connection>>>,
     /// Waits for a [`flush`](Self::flush).
     flush: Mutex<Option<Completion<()>>>,
     wakeups: Arc<Wakeups>,
@@ -57,7 +54,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Passes a new client to the thread. If the thread has ended, the connection is closed.
-    pub(super) fn put(&self, client: ClientConnection) {
+    pub(super) fn put(&self, client: tcp::Connection) {
         if let Some(accepted) = &mut *self.accepted.lock() {
             accepted.push(client);
         }
@@ -97,7 +94,7 @@ impl IoThread {
     /// Serves clients until the queue is closed.
     pub(super) fn run(mut self) {
         let (mut events, mut woken) = (Vec::new(), Vec::new());
-        let (mut buffer, mut ready, mut yielded) = (vec![0; BUFFER_BYTES], Vec::new(), Vec::new());
+        let (mut buffer, mut ready, mut yielded) = (vec![0; READ_BYTES], Vec::new(), Vec::new());
         let (mut last_tick, mut flush) = (Instant::now(), None);
         loop {
             if let Err(error) = self.poll.poll(&mut events, self.poll_timeout(&yielded, last_tick))
@@ -110,7 +107,7 @@ impl IoThread {
             }
             for event in &events {
                 if let Some(connection) = self.connections.get_mut(&event.token) {
-                    connection.on_event(event);
+                    connection.reading.on_event(event);
                     ready.push(event.token);
                 }
             }
@@ -162,7 +159,7 @@ impl IoThread {
         for client in accepted {
             if self.connections.len() >= self.max_connections
                 && !self.close_most_idle()
-                && !self.displace(client.codec.role())
+                && !self.displace(client.reading.codec.role())
             {
                 self.warn_of_lost_client(
                     &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",
@@ -171,7 +168,7 @@ impl IoThread {
             }
             let number = self.next_number;
             self.next_number += 1;
-            match self.poll.register(&client.socket, number) {
+            match self.poll.register(client.reading.socket(), number) {
                 Ok(()) => {
                     let requests = Requests::new(
                         number,

@@ -42,7 +42,7 @@ use crate::{
     env::thread,
     health::Conditions,
     task::{any, block_on_timeout},
-    transport::tcp::{ClientAcceptor, ClientConnection},
+    transport::tcp::{ClientAcceptor, Connection},
 };
 
 /// The maximum number of I/O threads. The node's own threads need processors too.
@@ -99,7 +99,7 @@ impl RpcServer {
 }
 
 impl ClientAcceptor for RpcServer {
-    fn accept(&self, connection: ClientConnection) {
+    fn accept(&self, connection: Connection) {
         let next = self.next.fetch_add(1, Ordering::Relaxed);
         self.queues[next % self.queues.len()].put(connection);
     }

@@ -15,7 +15,7 @@ use super::{
     writer::WriteReport,
 };
 use crate::{
-    consensus::{Envelope, LogIndex, NodeId, SnapshotStatus},
+    consensus::{Envelope, LogIndex, Message, NodeId, SnapshotStatus},
     env::channel::Sender,
 };
 
@@ -74,6 +74,18 @@ pub(crate) enum Control {
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.
     TransferAndStop,
+}
+
+impl PeerEvent {
+    /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not report this again.
+    pub(super) const fn is_sent_once(&self) -> bool {
+        match self {
+            Self::Message(envelope) => matches!(envelope.message, Message::SnapshotRequest { .. }),
+            Self::Snapshot(_, status) => !matches!(status, SnapshotStatus::InProgress),
+            Self::Down(_) => true,
+            Self::Unreachable(_) => false,
+        }
+    }
 }
 
 impl Request {

@@ -21,6 +21,9 @@ use super::{
 };
 use crate::{consensus::NodeId, env::sync::Mutex, metrics::AddedSources, util::notifier::Notifier};
 
+/// The room in a full queue for events that are [sent only once](PeerEvent::is_sent_once).
+const RESERVED_EVENTS: usize = 64;
+
 pub(crate) struct Shared {
     pub(super) id: NodeId,
     pub(super) to_loop: LoopSender,
@@ -55,9 +58,10 @@ impl QueueLimit {
         Self { max, queued: AtomicUsize::new(0), rejected: AtomicU64::new(0) }
     }
 
-    /// Returns whether there is room for another event. If so, the loop calls [`release`](Self::release) for it.
-    fn acquire(&self) -> bool {
-        let add = |queued| (queued < self.max).then_some(queued + 1);
+    /// Returns whether there is room for another event, with `reserve` more than usual. If so, the loop calls
+    /// [`release`](Self::release) for it.
+    fn acquire(&self, reserve: usize) -> bool {
+        let add = |queued| (queued < self.max.saturating_add(reserve)).then_some(queued + 1);
         let has_room = self.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if !has_room {
             self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -101,7 +105,7 @@ impl Shared {
     pub(super) fn request(&self, request: Request) {
         if self.stopped.get().is_some() {
             self.refuse(request, RefusalReason::Stopped);
-        } else if self.requests.acquire() {
+        } else if self.requests.acquire(0) {
             self.to_loop.send(Event::Request(request));
         } else {
             self.refuse(request, RefusalReason::Busy);
@@ -118,7 +122,8 @@ impl Shared {
 
     /// Sends an event of the transport to the loop, or drops it if too many wait.
     pub(super) fn deliver(&self, event: PeerEvent) {
-        if self.stopped.get().is_none() && self.messages.acquire() {
+        let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
+        if self.stopped.get().is_none() && self.messages.acquire(reserve) {
             self.to_loop.send(Event::Peer(event));
         }
     }

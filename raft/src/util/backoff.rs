@@ -8,6 +8,7 @@ use rand_pcg::Pcg32;
 /// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit, and is
 /// drawn at random from the upper half of its range. So nodes that lost their connection at the same moment do not all
 /// reconnect at the same moment.
+#[derive(Clone)]
 pub(crate) struct Backoff {
     min: Duration,
     max: Duration,

@@ -8,7 +8,7 @@
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 mod clients;
-mod connections;
+
 mod env;
 mod jobs;
 mod quiesce;
@@ -67,18 +67,6 @@ mod util {
 mod group {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub(crate) struct GroupId;
-}
-
-#[path = "../../../raft/src/transport"]
-#[expect(dead_code, reason = "the rest of the library uses more of these files")]
-mod transport {
-    pub(crate) mod tcp {
-        pub(crate) mod deadline;
-
-        pub(crate) mod peer {
-            pub(crate) mod queue;
-        }
-    }
 }
 
 /// Tries every order of the threads that `model` starts, with at most this many voluntary thread switches.

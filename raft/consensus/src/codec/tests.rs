@@ -212,7 +212,9 @@ fn entries_that_are_not_contiguous_are_refused() {
         let mut buffer = BytesMut::new();
         wire::encode(&sent(append), &mut buffer).unwrap();
         for entry in entries {
-            buffer.extend(wire::encode_entries(&Entries::try_from(vec![entry]).unwrap()));
+            // Field 7 with its length.
+            let encoded = wire::encode_entry(&entry);
+            buffer.extend([7 << 3 | 2, u8::try_from(encoded.len()).unwrap()].iter().chain(&encoded));
         }
         assert!(matches!(wire::decode(buffer.freeze()), Err(WireError::NotContiguous(_))));
     }

@@ -31,7 +31,7 @@ use prost::Message as _;
 
 pub use crate::codec::WireError;
 use crate::{
-    Entries, Entry, Envelope, HardState, LogIndex, Membership, Message, NodeId, Snapshot, StorageError, Term,
+    Entry, Envelope, HardState, LogIndex, Membership, Message, NodeId, Snapshot, StorageError, Term,
     codec::validate,
 };
 
@@ -71,16 +71,6 @@ fn append(message: &proto::Message, buffer: &mut BytesMut) {
     // Encoding cannot fail, because a `BytesMut` grows as needed.
     let encoded = message.encode(buffer);
     debug_assert!(encoded.is_ok(), "a growing buffer has room");
-}
-
-/// Encodes `entries` as a part of an append.
-///
-/// Appended to the encoded append without its entries, they form the whole message, because the fields of a message may
-/// come in any order.
-#[doc(hidden)]
-pub fn encode_entries(entries: &Entries) -> Bytes {
-    let entries = entries.iter().map(to_wire::entry).collect();
-    proto::Message { entries, ..proto::Message::default() }.encode_to_vec().into()
 }
 
 /// Decodes an envelope. `bytes` must contain nothing else. The payloads share its memory.

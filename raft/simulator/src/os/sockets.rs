@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    io::{self, ErrorKind, IoSlice, Read as _},
+    io::{self, ErrorKind, Read as _},
     net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr},
     time::Duration,
 };
@@ -90,13 +90,8 @@ impl Network for Calls {
         retry(Key::Readable(socket), timeout, |kernel| kernel.read(socket, buffer))
     }
 
-    fn write(
-        &self,
-        socket: Descriptor,
-        slices: &[IoSlice<'_>],
-        timeout: Option<Duration>,
-    ) -> io::Result<usize> {
-        retry(Key::Writable(socket), timeout, |kernel| kernel.write(socket, slices))
+    fn write(&self, socket: Descriptor, bytes: &[u8], timeout: Option<Duration>) -> io::Result<usize> {
+        retry(Key::Writable(socket), timeout, |kernel| kernel.write(socket, bytes))
     }
 
     fn shutdown(&self, descriptor: Descriptor, how: Shutdown) -> io::Result<()> {
@@ -268,23 +263,20 @@ impl Kernel {
         Ok(Some(count))
     }
 
-    fn write(&mut self, descriptor: Descriptor, slices: &[IoSlice<'_>]) -> io::Result<Option<usize>> {
+    fn write(&mut self, descriptor: Descriptor, bytes: &[u8]) -> io::Result<Option<usize>> {
         let route = self.socket(descriptor)?.route;
         let capacity = self.tcp.link(route).buffer_bytes.max(1);
         let socket = self.socket(descriptor)?;
         if socket.state == State::Reset || socket.is_write_shut {
             return Err(ErrorKind::BrokenPipe.into());
         }
-        let wanted: usize = slices.iter().map(|slice| slice.len()).sum();
+        let wanted = bytes.len();
         let count = wanted.min(capacity.saturating_sub(socket.unread_bytes));
         socket.is_write_blocked |= count < wanted;
         if count == 0 {
             return Ok((wanted == 0).then_some(0));
         }
-        let mut bytes = Vec::with_capacity(count);
-        for slice in slices {
-            bytes.extend_from_slice(&slice[..slice.len().min(count - bytes.len())]);
-        }
+        let mut bytes = bytes[..count].to_vec();
         if count > 1 && self.random.per_mille(SPLIT_WRITES_PER_MILLE) {
             let first = bytes.drain(..=self.random.index(count - 1)).collect();
             self.send(descriptor, Segment::Data(first));

@@ -12,6 +12,7 @@ mod network;
 mod overload;
 mod status;
 mod threads;
+mod transport;
 mod updates;
 
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::{
     protocol::{self, Request, Response},
     runtime::RefusalReason,
     transport::tcp::{
-        ReadHalf, ServerConnection, Socket,
+        ServerConnection, Socket,
         frame::{FrameReader, Kind},
     },
 };
@@ -19,7 +19,7 @@ use crate::{
 /// Data that a server sends in chunks. Dropping this cancels the download.
 pub(crate) struct Download {
     address: String,
-    frames: FrameReader<ReadHalf>,
+    frames: FrameReader,
     /// The pool has a weak reference, with which it interrupts a read.
     pub(super) socket: Arc<Socket>,
     chunk: Bytes,

@@ -11,8 +11,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::BytesMut;
-
 use super::cluster_pin::ClusterPin;
 use crate::{
     consensus::LogIndex,
@@ -60,7 +58,7 @@ pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 /// A request that has not been sent yet.
 pub(super) struct Outgoing {
     id: u64,
-    frame: BytesMut,
+    frame: Vec<u8>,
     /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not valid in all.
     generation: Option<u64>,
     caller: Caller,
@@ -120,8 +118,7 @@ struct Requests {
 
 impl Outgoing {
     pub(super) fn new(id: u64, request: &Request, on_response: OnResponse, pin: &ClusterPin) -> Self {
-        let mut frame = BytesMut::new();
-        frame::put(&mut frame, Kind::Request, &protocol::encode(id, request));
+        let frame = frame::encode(Kind::Request, &protocol::encode(id, request));
         let (is_watch, has_index) = match request {
             Request::Group { request: request @ GroupRequest::Read { consistency, .. }, .. } => {
                 (request.is_watch(), matches!(consistency, Consistency::AtLeast(LogIndex(1..))))
@@ -336,11 +333,11 @@ impl Stream {
 
 impl Requests {
     /// Moves the next requests to `sent`, and returns their bytes. A large request is taken alone.
-    fn take_batch(&mut self) -> BytesMut {
+    fn take_batch(&mut self) -> Vec<u8> {
         if self.sent.is_empty() {
             self.responded_at = Some(Instant::now());
         }
-        let mut bytes = BytesMut::new();
+        let mut bytes = Vec::new();
         while let Some(next) = self.unsent.front()
             && (bytes.is_empty() || bytes.len() + next.frame.len() <= BUFFERED_BYTES)
             && let Some(Outgoing { id, frame, caller, .. }) = self.unsent.pop_front()
@@ -353,7 +350,7 @@ impl Requests {
                 "each request of a connection has its own id, but {id} was used twice"
             );
             // The first one is not copied.
-            bytes.unsplit(frame);
+            if bytes.is_empty() { bytes = frame } else { bytes.extend(frame) }
         }
         bytes
     }

@@ -313,6 +313,7 @@ impl<S> Handle<S> {
 }
 
 /// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none of the reports.
+/// Snapshots, the ends of their transfers, and reports of a server that is down have room of their own.
 impl<S: 'static> Inbox for Handle<S> {
     fn deliver(&self, envelope: Envelope) {
         self.shared.deliver(PeerEvent::Message(envelope));

@@ -8,7 +8,10 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    consensus::{Config, EntryId, LogIndex, MemStorage, Message, NodeId, StateRole, Term},
+    consensus::{
+        Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId, Snapshot, StateRole,
+        Term,
+    },
     env::channel::unbounded,
     health::Conditions,
     runtime::{
@@ -246,6 +249,22 @@ fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
         );
         bench.run();
     }
+}
+
+#[test]
+fn a_full_queue_still_takes_a_snapshot_that_the_transport_has_acknowledged() {
+    let mut options = Options::default();
+    options.overrides.max_pending_messages = 3;
+    let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
+    (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
+    let snapshot = Snapshot {
+        last: EntryId::new(1, 9),
+        membership: Membership::of_voters([1, 2, 3].map(NodeId)),
+        data: Bytes::new().into(),
+    };
+    bench.deliver(Message::SnapshotRequest { snapshot: Box::new(snapshot) });
+    let status = bench.handle.status();
+    assert_eq!((status.queued_messages, status.counters.messages_dropped), (4, 1));
 }
 
 #[test]

@@ -4,15 +4,14 @@
 //! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking
 //! socket, so that one thread can serve many clients.
 
-use std::{io, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use super::{
-    channel::{Channel, ReadHalf, WriteHalf},
     connect_error::ConnectError,
+    connection::{Connection, ReadHalf, WriteHalf},
     dial::connect_tcp,
     hello::{ACCEPTED, CLIENT, Hello, Identity},
     options::TcpOptions,
-    security::Codec,
     sockets::Socket,
     statistics::ConnectionRefusal,
 };
@@ -20,30 +19,12 @@ use crate::consensus::NodeId;
 
 /// Serves clients.
 pub(crate) trait ClientAcceptor: Send + Sync {
-    /// Accepts a new client. Must not block.
-    fn accept(&self, visitor: ClientConnection);
+    /// Accepts a new client. Its connection does not block, and this call must not either.
+    fn accept(&self, connection: Connection);
 
     /// Returns whether the transport was told all [predecessors](super::TcpTransport::supersede) of the cluster. Until
     /// then, clients that expect another cluster are asked to try again later.
     fn knows_predecessors(&self) -> bool;
-}
-
-/// The connection of a client, after the handshake.
-pub(crate) struct ClientConnection {
-    /// The socket, which is non-blocking.
-    pub(crate) socket: Socket,
-    pub(crate) codec: Arc<dyn Codec>,
-    /// The decrypted data that has arrived together with the hello.
-    pub(crate) input: Vec<u8>,
-}
-
-impl ClientConnection {
-    pub(super) fn new(socket: Socket, channel: Channel) -> io::Result<Self> {
-        socket.set_read_timeout(None)?;
-        socket.set_write_timeout(None)?;
-        socket.set_nonblocking(true)?;
-        Ok(Self { socket, codec: channel.codec, input: channel.reading.buffer().to_vec() })
-    }
 }
 
 /// A connection that this process has made to a server as a client.
@@ -71,7 +52,7 @@ pub(crate) fn connect_to_server(
     expected: Option<u64>,
 ) -> Result<ServerConnection, ConnectError> {
     let socket = connect_tcp(address, options.setup_timeout(), || false)?;
-    let mut channel = Channel::initiate(options, socket.clone(), 0, NodeId(0))?;
+    let mut connection = Connection::initiate(options, socket.clone(), 0, NodeId(0))?;
     let hello = Hello {
         code: CLIENT,
         own: Identity { cluster: expected.unwrap_or(0), node: NodeId(0), incarnation: 0 },
@@ -80,12 +61,12 @@ pub(crate) fn connect_to_server(
         idle: options.timeout,
         boot_id: 0,
     };
-    channel.writing.send(&hello.to_bytes())?;
-    let Hello { code, own: server, max_message_bytes, .. } = Hello::read(&mut channel.reading)?;
+    connection.writing.send(&hello.to_bytes())?;
+    let Hello { code, own: server, max_message_bytes, .. } = Hello::read(&mut connection.reading)?;
     if code != ACCEPTED {
         return Err(explain_refusal(code, hello.own.cluster, server.cluster));
     }
-    let (reading, writing) = channel.split(timeout)?;
+    let Connection { reading, writing } = connection.blocking(timeout)?;
     let (cluster, node) = (Some(server.cluster).filter(|cluster| *cluster != 0), server.node);
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }

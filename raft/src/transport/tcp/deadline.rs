@@ -8,7 +8,7 @@ use crate::env::Instant;
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The time at which an operation on the network fails.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Deadline(Instant);
 
 impl Deadline {

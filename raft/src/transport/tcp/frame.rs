@@ -3,16 +3,15 @@
 //! A frame consists of a checksum, a length, a kind, and a body. `docs/wire-format.md` specifies them. The checksum
 //! covers everything after it, so that data which was changed on the network is not taken for a message.
 
-use std::io::{self, BufRead};
+use std::{io, mem};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use crc32fast::Hasher;
+
+use super::connection::{READ_BYTES, ReadHalf};
 
 /// The size of the header before a frame's body.
 pub(crate) const HEADER_LENGTH: usize = 9;
 const CHECKSUM_LENGTH: usize = 4;
-/// How much memory is allocated for a body before it arrives.
-const FIRST_ALLOCATION_BYTES: usize = 64 << 10;
 
 /// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,87 +105,52 @@ pub(crate) enum FrameError {
 
 quorate_consensus::debug_as_display!(FrameError);
 
-/// Reads frames from a connection.
-pub(crate) struct FrameReader<R> {
-    reader: R,
+/// Reads frames from a blocking connection.
+pub(crate) struct FrameReader {
+    reading: ReadHalf,
+    /// The bytes of its data that were returned.
+    taken: usize,
+    buffer: Vec<u8>,
     max_bytes: usize,
 }
 
-impl<R: BufRead> FrameReader<R> {
+impl FrameReader {
     /// Creates a reader that accepts frames with a body of at most `max_bytes`.
-    pub(crate) fn new(reader: R, max_bytes: usize) -> Self {
-        Self { reader, max_bytes }
+    pub(crate) fn new(reading: ReadHalf, max_bytes: usize) -> Self {
+        Self { reading, taken: 0, buffer: vec![0; READ_BYTES], max_bytes }
     }
 
-    /// Returns the connection from which the frames are read.
-    pub(super) fn connection(&mut self) -> &mut R {
-        &mut self.reader
-    }
-
-    /// Waits for the next frame.
+    /// Waits for the next frame. Memory is allocated as the data arrives, not for the announced length at once.
     pub(crate) fn read_next(&mut self) -> Result<Frame, FrameError> {
-        let mut header = [0; HEADER_LENGTH];
-        self.reader.read_exact(&mut header)?;
-        let body = self.body(body_length(&header, self.max_bytes)?)?;
-        let kind = check(&header, &body)?;
-        // Each body has its own allocation of the right size. So a small entry that stays in memory does not keep a
-        // large buffer alive.
-        Ok(Frame { kind, body: Bytes::from(body) })
-    }
-
-    /// Reads a body. Memory is allocated as the data arrives, not for the announced length at once.
-    fn body(&mut self, bytes: usize) -> io::Result<Vec<u8>> {
-        let mut body = Vec::new();
-        while body.len() < bytes {
-            let missing = bytes - body.len();
-            if body.len() == body.capacity() {
-                body.reserve_exact(missing.min(body.len().max(FIRST_ALLOCATION_BYTES)));
+        loop {
+            if let Some((kind, body, size)) = first_of(&self.reading.data[self.taken..], self.max_bytes)? {
+                self.taken += size;
+                return Ok(Frame { kind, body: Bytes::copy_from_slice(body) });
             }
-            let arrived = self.reader.fill_buf()?;
-            if arrived.is_empty() {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            let count = arrived.len().min(missing).min(body.capacity() - body.len());
-            body.extend_from_slice(&arrived[..count]);
-            self.reader.consume(count);
+            self.reading.discard(mem::take(&mut self.taken));
+            self.reading.fill(&mut self.buffer)?;
         }
-        Ok(body)
     }
-}
-
-/// Returns the length of the body that follows `header`, unless it is above `max`.
-fn body_length(header: &[u8; HEADER_LENGTH], max: usize) -> Result<usize, FrameError> {
-    let [_, _, _, _, length @ .., _] = *header;
-    let bytes = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
-    if bytes > max { Err(FrameError::TooLarge { bytes, max }) } else { Ok(bytes) }
-}
-
-/// Verifies the checksum of a frame, and returns its kind.
-fn check(header: &[u8; HEADER_LENGTH], body: &[u8]) -> Result<Kind, FrameError> {
-    let mut hasher = Hasher::new();
-    hasher.update(&header[CHECKSUM_LENGTH..]);
-    hasher.update(body);
-    if hasher.finalize().to_be_bytes() != header[..CHECKSUM_LENGTH] {
-        return Err(FrameError::Damaged);
-    }
-    let [.., kind] = *header;
-    Kind::of(kind).ok_or(FrameError::UnknownKind(kind))
 }
 
 /// The kind and the body of a frame, and the size of the whole frame.
 type First<'a> = (Kind, &'a [u8], usize);
 
 /// Returns the size of the first frame in `bytes`, or `None` if its header is not complete yet.
-pub(crate) fn size_of_first(bytes: &[u8], max_bytes: usize) -> Result<Option<usize>, FrameError> {
-    let Some(header) = bytes.first_chunk() else { return Ok(None) };
-    Ok(Some(HEADER_LENGTH + body_length(header, max_bytes)?))
+pub(crate) fn size_of_first(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
+    let Some(&[_, _, _, _, length @ .., _]) = bytes.first_chunk::<HEADER_LENGTH>() else { return Ok(None) };
+    let bytes = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
+    if bytes > max { Err(FrameError::TooLarge { bytes, max }) } else { Ok(Some(HEADER_LENGTH + bytes)) }
 }
 
 /// Returns the first frame in `bytes`, or `None` if it is not complete yet.
-pub(crate) fn first_of(bytes: &[u8], max_bytes: usize) -> Result<Option<First<'_>>, FrameError> {
-    let Some((header, rest)) = bytes.split_first_chunk() else { return Ok(None) };
-    let Some(body) = rest.get(..body_length(header, max_bytes)?) else { return Ok(None) };
-    Ok(Some((check(header, body)?, body, HEADER_LENGTH + body.len())))
+pub(crate) fn first_of(bytes: &[u8], max: usize) -> Result<Option<First<'_>>, FrameError> {
+    let Some(frame) = size_of_first(bytes, max)?.and_then(|size| bytes.get(..size)) else { return Ok(None) };
+    if crc32fast::hash(&frame[CHECKSUM_LENGTH..]).to_be_bytes() != frame[..CHECKSUM_LENGTH] {
+        return Err(FrameError::Damaged);
+    }
+    let kind = frame[HEADER_LENGTH - 1];
+    Ok(Some((Kind::of(kind).ok_or(FrameError::UnknownKind(kind))?, &frame[HEADER_LENGTH..], frame.len())))
 }
 
 /// Starts a frame at the end of `buffer`, and returns its position. The caller then appends the body.
@@ -196,99 +160,77 @@ pub(super) fn begin(buffer: &mut BytesMut) -> usize {
     start
 }
 
-/// Completes the frame that starts at `start`. `tail` describes the part of the body that is not in `buffer` and is
-/// sent after it.
-pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind, tail: Option<(&Hasher, usize)>) {
-    let (hash, tail_length) = tail.unzip();
-    let length = buffer.len() - start - HEADER_LENGTH + tail_length.unwrap_or_default();
-    let length = u32::try_from(length).unwrap_or(u32::MAX);
+/// Completes the frame that starts at `start`.
+pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind) {
     let frame = &mut buffer[start..];
+    let length = u32::try_from(frame.len() - HEADER_LENGTH).unwrap_or(u32::MAX);
     frame[CHECKSUM_LENGTH..HEADER_LENGTH - 1].copy_from_slice(&length.to_be_bytes());
     frame[HEADER_LENGTH - 1] = kind as u8;
-    let mut hasher = Hasher::new();
-    hasher.update(&frame[CHECKSUM_LENGTH..]);
-    if let Some(hash) = hash {
-        hasher.combine(hash);
-    }
-    frame[..CHECKSUM_LENGTH].copy_from_slice(&hasher.finalize().to_be_bytes());
+    let checksum = crc32fast::hash(&frame[CHECKSUM_LENGTH..]);
+    frame[..CHECKSUM_LENGTH].copy_from_slice(&checksum.to_be_bytes());
 }
 
-/// Appends a complete frame to `buffer`.
-pub(crate) fn put(buffer: &mut BytesMut, kind: Kind, body: &[u8]) {
-    buffer.reserve(HEADER_LENGTH + body.len());
-    let start = begin(buffer);
-    buffer.put_slice(body);
-    end(buffer, start, kind, None);
+/// Returns a complete frame.
+pub(crate) fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(HEADER_LENGTH + body.len());
+    put_with(&mut frame, kind, |frame| frame.extend_from_slice(body));
+    frame
 }
 
-/// Like [`put`], for a body that `append_body` writes directly into `buffer`.
+/// Appends a frame to `buffer`, whose body `append_body` writes directly into it.
 pub(crate) fn put_with(buffer: &mut Vec<u8>, kind: Kind, append_body: impl FnOnce(&mut Vec<u8>)) {
     let start = buffer.len();
     buffer.put_bytes(0, HEADER_LENGTH);
     append_body(buffer);
-    end(buffer, start, kind, None);
+    end(buffer, start, kind);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::format_tests::files;
-
-    fn framed(kind: Kind, body: &[u8]) -> BytesMut {
-        let mut buffer = BytesMut::new();
-        put(&mut buffer, kind, body);
-        buffer
-    }
+    use crate::{
+        server::format_tests::files,
+        transport::tcp::{TcpOptions, connection::tests::direction},
+    };
 
     #[test]
     fn frames_come_out_as_they_went_in() {
-        let mut buffer = framed(Kind::Ping, b"12345678");
-        files::expect_today("frames-1", &[("ping", buffer.to_vec())]);
-        put(&mut buffer, Kind::Message, &vec![7; 300_000]);
-        put(&mut buffer, Kind::SnapshotReceived, b"");
-        let mut reader = FrameReader::new(&buffer[..], 300_000);
+        let ping = encode(Kind::Ping, b"12345678");
+        files::expect_today("frames-1", &[("ping", ping.clone())]);
+        let (mut writing, reading) = direction(&TcpOptions::default());
+        let frames = [ping, encode(Kind::Message, &vec![7; 300_000]), encode(Kind::SnapshotReceived, b"")];
+        let sender = std::thread::spawn(move || writing.send(&frames.concat()).unwrap());
+        let mut reader = FrameReader::new(reading, 300_000);
         let frame = reader.read_next().unwrap();
         assert_eq!((frame.kind, &frame.body[..]), (Kind::Ping, &b"12345678"[..]));
         let frame = reader.read_next().unwrap();
         assert_eq!((frame.kind, frame.body), (Kind::Message, Bytes::from(vec![7; 300_000])));
         assert_eq!(reader.read_next().unwrap().kind, Kind::SnapshotReceived);
+        sender.join().unwrap();
         assert!(matches!(reader.read_next(), Err(FrameError::Broken(_))));
     }
 
     #[test]
-    fn a_tail_that_is_sent_behind_is_covered_too() {
-        let tail = b"what all followers get";
-        let mut hash = Hasher::new();
-        hash.update(tail);
-        let mut buffer = BytesMut::new();
-        let start = begin(&mut buffer);
-        buffer.put_slice(b"what one follower gets, ");
-        end(&mut buffer, start, Kind::Message, Some((&hash, tail.len())));
-        buffer.put_slice(tail);
-        assert_eq!(buffer, framed(Kind::Message, b"what one follower gets, what all followers get"));
-    }
-
-    #[test]
     fn any_bit_that_flips_is_noticed() {
-        let whole = framed(Kind::Message, b"body");
+        let whole = encode(Kind::Message, b"body");
         for bit in 0..8 * whole.len() {
             let mut damaged = whole.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(FrameReader::new(&damaged[..], 1 << 20).read_next().is_err(), "bit {bit}");
+            assert!(!matches!(first_of(&damaged, 1 << 20), Ok(Some(_))), "bit {bit}");
         }
     }
 
     #[test]
     fn a_frame_that_has_come_in_part_is_awaited() {
-        let mut buffer = framed(Kind::Request, b"body");
-        put(&mut buffer, Kind::Ping, b"");
+        let mut buffer = encode(Kind::Request, b"body");
+        buffer.extend(encode(Kind::Ping, b""));
         for length in 0..HEADER_LENGTH + 4 {
             assert!(first_of(&buffer[..length], 4).unwrap().is_none(), "{length} bytes");
         }
         let (kind, body, taken) = first_of(&buffer, 4).unwrap().unwrap();
         assert_eq!(
             (kind, body, &buffer[taken..]),
-            (Kind::Request, &b"body"[..], &framed(Kind::Ping, b"")[..])
+            (Kind::Request, &b"body"[..], &encode(Kind::Ping, b"")[..])
         );
         assert!(matches!(first_of(&buffer, 3), Err(FrameError::TooLarge { bytes: 4, max: 3 })));
         buffer[HEADER_LENGTH] ^= 1;
@@ -297,16 +239,9 @@ mod tests {
 
     #[test]
     fn a_frame_above_the_limit_is_refused_before_its_body_comes() {
-        let mut header = framed(Kind::Message, b"");
+        let mut header = encode(Kind::Message, b"");
         header[CHECKSUM_LENGTH..HEADER_LENGTH - 1].fill(0xff);
-        let error = FrameReader::new(&header[..], 1 << 20).read_next().unwrap_err();
+        let error = first_of(&header, 1 << 20).unwrap_err();
         assert!(matches!(error, FrameError::TooLarge { max: 0x10_0000, .. }), "{error}");
-    }
-
-    #[test]
-    fn memory_grows_with_what_has_come() {
-        // An allocation of the announced size would panic.
-        let announced = usize::MAX;
-        assert!(FrameReader::new(&[0; 200_000][..], announced).body(announced).is_err());
     }
 }

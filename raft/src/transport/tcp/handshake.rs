@@ -6,8 +6,8 @@
 use std::{io, sync::atomic::Ordering};
 
 use super::{
-    channel::Channel,
     connect_error::ConnectError,
+    connection::Connection,
     hello::{ACCEPTED, CLIENT, Caller, Hello, Identity, Purpose, wrong_protocol},
     state::Shared,
     statistics::ConnectionRefusal,
@@ -17,12 +17,12 @@ use crate::consensus::NodeId;
 /// Exchanges hellos as the caller of the node `expected`. Returns its answer.
 pub(super) fn initiate(
     shared: &Shared,
-    channel: &mut Channel,
+    connection: &mut Connection,
     expected: NodeId,
     purpose: Purpose,
 ) -> Result<Hello, ConnectError> {
-    send_hello(shared, channel, purpose.code(), expected)?;
-    let answer = Hello::read(&mut channel.reading)?;
+    send_hello(shared, connection, purpose.code(), expected)?;
+    let answer = Hello::read(&mut connection.reading)?;
     // A server without a node has no identity to check, and a successor belongs to another cluster in any case.
     if answer.own.node == NodeId(0) || answer.code == ConnectionRefusal::Predecessor.code() {
         return Err(ConnectError::refused_by_peer(answer.code));
@@ -32,27 +32,27 @@ pub(super) fn initiate(
     if answer.own.node != expected {
         return Err(ConnectError::other_node(answer.own.node, expected));
     }
-    channel.codec.check_identity(&answer.own)?;
+    connection.reading.codec.check_identity(&answer.own)?;
     shared.incarnations.check(expected, answer.own.incarnation, true)?;
     shared.duplicates.check(expected, answer.boot_id)?;
     if answer.code == ACCEPTED { Ok(answer) } else { Err(ConnectError::refused_by_peer(answer.code)) }
 }
 
 /// Exchanges hellos with a caller. Returns `None` if it is a client.
-pub(super) fn respond(shared: &Shared, channel: &mut Channel) -> Result<Option<Caller>, ConnectError> {
-    let call = Hello::read(&mut channel.reading).inspect_err(|error| {
+pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Option<Caller>, ConnectError> {
+    let call = Hello::read(&mut connection.reading).inspect_err(|error| {
         // A node with another protection or version can read enough of this answer to report the reason.
         if let reason @ (ConnectionRefusal::Protection | ConnectionRefusal::Version) = error.refusal() {
-            let _told = send_hello(shared, channel, reason.code(), NodeId(0));
+            let _told = send_hello(shared, connection, reason.code(), NodeId(0));
         }
     })?;
     let checked = if call.code == CLIENT {
         check_client(shared, call.own.cluster).map(|()| None)
     } else {
-        check_node(shared, channel, &call).map(Some)
+        check_node(shared, connection, &call).map(Some)
     };
     let code = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
-    let sent = send_hello(shared, channel, code, call.own.node);
+    let sent = send_hello(shared, connection, code, call.own.node);
     // Report the reason for the refusal before an error of sending it. The caller may already have closed the
     // connection.
     let caller = checked?;
@@ -60,10 +60,10 @@ pub(super) fn respond(shared: &Shared, channel: &mut Channel) -> Result<Option<C
     Ok(caller)
 }
 
-fn check_node(shared: &Shared, channel: &Channel, call: &Hello) -> Result<Caller, ConnectError> {
+fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
     let (Identity { cluster, node, incarnation }, own) = (call.own, shared.identity);
     // This comes first, because even a refused node has an effect: its call keeps a new server from creating a cluster.
-    channel.codec.check_identity(&call.own)?;
+    connection.reading.codec.check_identity(&call.own)?;
     if own.node == NodeId(0) {
         if cluster != 0 {
             shared.claimed_by.store(cluster, Ordering::Relaxed);
@@ -123,10 +123,10 @@ fn not_ready() -> ConnectError {
     ConnectionRefusal::NotReady.error("this server is still starting, or does not belong to a cluster yet")
 }
 
-fn send_hello(shared: &Shared, channel: &mut Channel, code: u8, other: NodeId) -> io::Result<()> {
+fn send_hello(shared: &Shared, connection: &mut Connection, code: u8, other: NodeId) -> io::Result<()> {
     let (max_message_bytes, idle) = (shared.options.max_message_bytes, shared.options.timeout);
     let hello = Hello { code, own: shared.identity, other, max_message_bytes, idle, boot_id: shared.boot_id };
-    channel.writing.send(&hello.to_bytes())
+    connection.writing.send(&hello.to_bytes())
 }
 
 #[cfg(test)]

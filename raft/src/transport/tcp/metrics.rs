@@ -17,7 +17,7 @@ pub struct TcpMetrics(pub(super) Arc<Shared>);
 impl MetricSource for TcpMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let shared = &self.0;
-        describe_peers(&shared.peers.read().values().cloned().collect::<Vec<_>>(), page);
+        describe_peers(&shared.all_peers(), page);
         Counters::ALL
             .iter()
             .for_each(|(name, help, value)| page.counter(name, help, value(&shared.counters)));
@@ -54,10 +54,10 @@ fn describe_peers(peers: &[Arc<Peer>], page: &mut Page<'_>) {
         peer.is_connected().into()
     });
     gauge("quorate_tcp_queued_messages", "Messages that wait to be sent to the peer", |peer| {
-        peer.queue.length().0
+        peer.queue.lock().length().0
     });
     gauge("quorate_tcp_queued_bytes", "Size of the messages that wait to be sent to the peer", |peer| {
-        peer.queue.length().1
+        peer.queue.lock().length().1
     });
     let round_trips =
         peers.iter().map(|peer| (peer.id, Duration::from_micros(read(&peer.counters.round_trip))));

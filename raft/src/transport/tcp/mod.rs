@@ -16,18 +16,18 @@
 //!   one of them is stopped.
 //! - The length of a frame is checked before memory is allocated for it, and a checksum protects its contents. An
 //!   unknown caller can use one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
-//! - The node's event loop writes messages directly if the connection accepts them without blocking. Otherwise, a
-//!   thread for each peer writes them. On systems other than Linux, this thread writes all messages.
+//! - A main loop writes small messages directly if the connection accepts them without blocking. One thread writes the
+//!   rest for all peers, and reads all that arrives.
 //! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be reached,
-//!   its queue is emptied after each attempt to connect.
+//!   its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the entries that wait.
 //! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer is
 //!   [reported as down](crate::Handle::report_down) to all groups. When a process ends, both happen within a round trip.
 //! - A snapshot is sent on a separate connection, so that heartbeats do not have to wait for it. The receiver
 //!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If the
 //!   connection breaks, the next one continues where it stopped.
-//! - The names of all threads begin with the node's: `n1-listen` accepts connections, `n1-to-n2` sends messages to n2
-//!   and `n1-ear-n2` reads its answers, `n1-snap-n2` sends snapshots to n2, and `n1-caller` serves one incoming
-//!   connection. Failed operations are repeated with exponential backoff.
+//! - The names of all threads begin with the node's: `n1-listen` accepts connections, and `n1-poller` serves them. Three kinds of
+//!   threads exist only for a while: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it snapshots, and `n1-caller` shakes hands with
+//!   a caller or receives its snapshot. Failed operations are repeated with exponential backoff.
 //!
 //! # Access control
 //!
@@ -113,9 +113,9 @@
 //! # }
 //! ```
 
-mod channel;
 mod client;
 mod connect_error;
+mod connection;
 mod deadline;
 mod dial;
 mod error;
@@ -127,6 +127,7 @@ mod metrics;
 mod options;
 pub(crate) mod outbound;
 mod peer;
+mod poller;
 mod security;
 mod sender;
 pub(crate) mod snapshot;
@@ -150,15 +151,14 @@ use slog::{Logger, info, o, warn};
 #[cfg(feature = "tls")]
 pub use self::security::tls::{Tls, TlsError};
 pub(crate) use self::{
-    channel::{ReadHalf, WriteHalf},
-    client::{ClientAcceptor, ClientConnection, ServerConnection, connect_to_server},
+    client::{ClientAcceptor, ServerConnection, connect_to_server},
     connect_error::ConnectError,
-    security::Codec,
+    connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
     sockets::Socket,
 };
 use self::{
     deadline::Deadline,
-    peer::message::Queued,
+    peer::queue::Queued,
     snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
     state::{Shared, duplicate_nodes::DuplicateDetector, inboxes::Inboxes, incarnations::Incarnations},
@@ -181,13 +181,11 @@ use super::{
 };
 use crate::{
     consensus::NodeId,
-    env::{
-        max_descriptors, random_u64,
-        sync::{Mutex, RwLock},
-    },
+    env::{max_descriptors, random_u64, sync::RwLock},
     group::GroupId,
     health::Conditions,
     logging,
+    util::codec,
 };
 
 /// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to the same
@@ -267,7 +265,7 @@ impl TcpTransport {
             path: options.snapshot_directory.clone().unwrap_or_default(),
             source,
         })?;
-        let boot_id = random_u64();
+        let (poller, poller_thread) = poller::create().map_err(TcpError::Thread)?;
         let listener = inbound::listener::bind(&listen).map_err(TcpError::Listen)?;
         let local_address = listener.local_addr().map_err(TcpError::Listen)?;
         if let Some(address) = options.address.as_mut().filter(|address| address.ends_with(":0")) {
@@ -281,7 +279,7 @@ impl TcpTransport {
             client_acceptor: RwLock::default(),
             heartbeat_inbox: RwLock::default(),
             incarnations,
-            boot_id,
+            boot_id: random_u64(),
             duplicates: DuplicateDetector::new(
                 options.overrides.max_backoff.max(options.setup_timeout()).saturating_mul(4),
             ),
@@ -296,15 +294,21 @@ impl TcpTransport {
             counters: Counters::default(),
             conditions: conditions.with_logger(logger.clone()),
             threads: Arc::new(Threads::new(logger.clone())),
-            starting: Mutex::default(),
+            poller,
             options,
             logger,
         });
+        let running = Arc::new(Running(Arc::clone(&shared)));
+        let own = Arc::clone(&shared);
+        shared
+            .threads
+            .spawn(shared.thread_name("poller"), move || poller_thread.run(&own))
+            .map_err(TcpError::Thread)?;
         let own = Arc::clone(&shared);
         let (name, backoff) = (shared.thread_name("listen"), shared.backoff(0));
         let listen = move || inbound::listener::run(&own, &listener);
         shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
-        let running = Arc::new(Running(shared));
+
         inbound::credentials::watch(&running.0).map_err(TcpError::Thread)?;
         if identity.node != NodeId(0) {
             info!(running.0.logger, "listening at {local_address}");
@@ -324,6 +328,7 @@ impl TcpTransport {
     /// If the node cannot be reached there, the transport also tries the address that the node has last announced itself
     /// ([`TcpOptions::address`]).
     pub fn set_peer(&self, node: NodeId, address: impl Into<String>) {
+        self.running.0.removed.write().remove(&node);
         self.running.0.set_peer(node, address.into());
     }
 
@@ -437,12 +442,9 @@ impl TcpTransport {
 impl Shared {
     fn stop(&self) {
         let is_news = self.threads.stop();
-        {
-            // After taking this lock, no other thread is starting the threads of a peer. Later attempts to start them
-            // will see that the transport is stopping.
-            let _starting = self.starting.lock();
-            std::mem::take(&mut *self.peers.write()).values().for_each(|peer| peer.close());
-        }
+        // Later attempts to set a peer see that the transport is stopping.
+        std::mem::take(&mut *self.peers.write()).values().for_each(|peer| peer.close());
+        self.poller.wake();
         self.unauthenticated.close();
         self.incoming.close();
         self.inboxes.clear();
@@ -504,8 +506,8 @@ impl HeartbeatTransport for TcpTransport {
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
         // Without a connection, the heartbeat is dropped, and the receiver will notice that one is missing.
         if let Some(peer) = self.running.0.peer(to).filter(|peer| peer.is_connected()) {
-            self.running.0.report_lost(peer.enqueue(Queued::heartbeat(&heartbeat)));
-            peer.send_queued();
+            self.running.0.report_lost(peer.enqueue(Queued::ServerHeartbeat(codec::encode(&heartbeat))));
+            self.running.0.send_queued(&peer);
         }
     }
 }

@@ -3,10 +3,8 @@
 use std::{fmt, sync::Arc};
 
 use super::{
-    peer::{
-        encoded_entries::EncodedEntries,
-        message::{GroupMessage, Queued},
-    },
+    outbound::snapshots,
+    peer::queue::{GroupMessage, Queued},
     state::Shared,
 };
 use crate::{
@@ -17,8 +15,8 @@ use crate::{
 
 /// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
 ///
-/// Sending never blocks. Messages that a connection does not accept at once are queued, and threads of the transport
-/// send them. After the transport has stopped, messages are dropped.
+/// Sending never blocks. Messages that a connection does not accept at once are queued, and a thread of the transport
+/// sends them. After the transport has stopped, messages are dropped.
 pub struct TcpSender {
     shared: Arc<Shared>,
     group: GroupId,
@@ -39,7 +37,7 @@ impl Transport for TcpSender {
     fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
         // Messages that were dropped because a queue was full. At the end, each sender gets one report.
         let mut full: Vec<Queued> = Vec::new();
-        let mut run = None;
+
         let peers = self.shared.peers.read();
         for envelope in messages.drain(..) {
             let server = self.group.server_of(envelope.to);
@@ -49,22 +47,17 @@ impl Transport for TcpSender {
                 continue;
             };
             if let Message::SnapshotRequest { .. } = &message.envelope.message {
-                peer.send_snapshot(message);
+                snapshots::start(&self.shared, peer, message);
                 continue;
             }
-            let mut own = None;
-            if let Message::AppendRequest { entries, .. } = &message.envelope.message {
-                own = EncodedEntries::of(entries, run.as_ref());
-                run = own.clone().or(run);
-            }
-            full.extend(peer.enqueue(Queued::message(message, own)));
+            full.extend(peer.enqueue(Queued::Message(message)));
         }
         drop(peers);
         self.shared.report_lost(full);
     }
 
     fn flush(&mut self) {
-        self.shared.peers.read().values().for_each(|peer| peer.send_queued());
+        self.shared.peers.read().values().for_each(|peer| self.shared.send_queued(peer));
     }
 
     fn max_message_bytes(&self) -> usize {

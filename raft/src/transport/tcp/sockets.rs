@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, IoSlice, Read, Write},
+    io::{self, Read, Write},
     net::{IpAddr, Ipv6Addr, Shutdown},
     ops::Deref,
     sync::{
@@ -97,30 +97,6 @@ pub(crate) struct SocketWithDeadline {
     pub(super) deadline: Option<Deadline>,
 }
 
-impl SocketWithDeadline {
-    /// Writes all of `slices`, with as few system calls as possible.
-    pub(super) fn write_slices(&mut self, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        // This skips empty slices. Writing only those would return 0, which looks like a closed connection.
-        IoSlice::advance_slices(&mut slices, 0);
-        while slices.len() > 1 {
-            match self.for_writing()?.write_vectored(slices) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => IoSlice::advance_slices(&mut slices, written),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        slices.first().map_or(Ok(()), |last| self.write_all(last))
-    }
-
-    fn for_writing(&self) -> io::Result<&TcpStream> {
-        if let Some(deadline) = self.deadline {
-            self.socket.set_write_timeout(Some(deadline.remaining().ok_or(io::ErrorKind::TimedOut)?))?;
-        }
-        Ok(&self.socket)
-    }
-}
-
 impl Read for SocketWithDeadline {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(deadline) = self.deadline {
@@ -132,7 +108,10 @@ impl Read for SocketWithDeadline {
 
 impl Write for SocketWithDeadline {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        self.for_writing()?.write(buffer)
+        if let Some(deadline) = self.deadline {
+            self.socket.set_write_timeout(Some(deadline.remaining().ok_or(io::ErrorKind::TimedOut)?))?;
+        }
+        (&*self.socket).write(buffer)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -185,6 +164,10 @@ impl<L> Sockets<L> {
     pub(super) fn close(&self) {
         self.0.lock().is_closed = true;
         self.close_all();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
     }
 
     pub(super) fn len(&self) -> usize {
@@ -266,11 +249,6 @@ impl<L> OpenSocket<L> {
     /// Removes the socket from the set without closing it.
     pub(super) fn release(&self) {
         self.set.lock().open.retain(|(socket, _)| !socket.is_same(&self.socket));
-    }
-
-    /// Closes the socket, but leaves it in the set.
-    pub(super) fn shut(&self) {
-        self.socket.shut();
     }
 }
 

@@ -85,21 +85,24 @@ impl Threads {
     ) -> io::Result<()> {
         let threads = Arc::clone(self);
         self.spawn(name.clone(), move || {
-            while !threads.catch(&name, &body) && !threads.are_stopping() {
+            while threads.catch(&name, &body).is_none() && !threads.are_stopping() {
                 threads.sleep(backoff.next());
             }
         })
     }
 
-    /// Runs `body`. Returns false if it has panicked.
-    pub(super) fn catch(&self, name: &str, body: impl FnOnce()) -> bool {
-        let Err(payload) = catch_unwind(AssertUnwindSafe(body)) else { return true };
+    /// Runs `body`. Returns `None` if it has panicked.
+    pub(super) fn catch<T>(&self, name: &str, body: impl FnOnce() -> T) -> Option<T> {
+        let payload = match catch_unwind(AssertUnwindSafe(body)) {
+            Ok(value) => return Some(value),
+            Err(payload) => payload,
+        };
         self.panics.fetch_add(1, Ordering::Relaxed);
         let text = payload.downcast_ref::<&str>().copied();
         let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
         error!(self.logger, "a network thread has panicked, and its connection is closed: please report this"; "thread" => name,
             "panic" => text.unwrap_or("no message"));
-        false
+        None
     }
 
     /// Sleeps for `wait`, or until the transport stops.

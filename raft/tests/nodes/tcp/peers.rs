@@ -9,12 +9,12 @@ use std::{
 
 use quorate::{NodeId, TcpOptions};
 
-use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
     support::{
         cluster::with_backoff,
         proxy::Proxy,
-        recorder::{Endpoint, append, notice, numbers},
+        recorder::{Endpoint, append, lanes, notice, numbers},
+        statistics::{PeerStatistics, TransportStatistics},
     },
     wait::{PATIENCE, eventually},
 };
@@ -33,7 +33,7 @@ fn messages_arrive_whole_and_in_order() {
         quorate::Transport::send(&mut one.sender, &mut some.to_vec());
     }
     two.until("all have come", |record| (record.messages.len() == sent.len()).then_some(()));
-    two.record(|record| assert_eq!(record.messages, sent));
+    two.record(|record| assert_eq!(lanes(&record.messages), lanes(&sent)));
     let (sent, received) = (one.peer(2).messages_sent, two.peer(1).messages_received);
     assert_eq!((sent, received), (200, 200));
     // The sender counts bytes after it has written them, so its count may come later than the messages themselves.
@@ -42,21 +42,6 @@ fn messages_arrive_whole_and_in_order() {
         (received > 100_000 && one.peer(2).bytes_sent >= received).then_some(())
     });
     eventually("the round trip is known", || one.peer(2).round_trip);
-}
-
-#[test]
-fn a_run_of_entries_that_two_peers_are_sent_arrives_whole_at_both() {
-    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
-    let three = Endpoint::new(3, TcpOptions::default());
-    one.knows(3, &three);
-    one.wait_until_connected(2);
-    one.wait_until_connected(3);
-    let to_two = append(1, 2, 100, 1000);
-    let mut to_three = to_two.clone();
-    to_three.to = NodeId(3);
-    quorate::Transport::send(&mut one.sender, &mut vec![to_two.clone(), to_three.clone()]);
-    two.until("it has come", |record| (record.messages == [to_two.clone()]).then_some(()));
-    three.until("it has come", |record| (record.messages == [to_three.clone()]).then_some(()));
 }
 
 #[test]
@@ -73,10 +58,11 @@ fn of_too_many_messages_the_oldest_are_dropped_and_the_node_is_told() {
         one.send(append(1, 2, 1, 1 << 20));
         (one.peer(2).dropped("queue_full") > 0).then_some(())
     });
-    assert!(one.peer(2).queue_messages <= 10);
+    let appends = one.peer(2).queue_messages;
+    assert!(appends <= 10);
     let last = QUEUE_MESSAGES_MAX + 10;
     (1..=last).for_each(|number| one.send(notice(1, 2, number)));
-    assert!(one.peer(2).queue_messages <= QUEUE_MESSAGES_MAX);
+    assert!(one.peer(2).queue_messages <= appends + QUEUE_MESSAGES_MAX);
     assert!(one.record(|record| record.unreachable.contains(&NodeId(2))));
     proxy.heal();
     let came = two.until("the last comes", |record| {
@@ -105,7 +91,7 @@ fn what_a_connection_takes_only_in_part_arrives_whole_and_in_order() {
     });
     proxy.heal();
     two.until("all have come", |record| (record.messages.len() == sent.len()).then_some(()));
-    two.record(|record| assert!(record.messages == sent, "all are whole, and in order"));
+    two.record(|record| assert!(lanes(&record.messages) == lanes(&sent), "all are whole, and in order"));
     assert_eq!((one.peer(2).connections, one.peer(2).dropped("queue_full")), (1, 0));
 }
 

@@ -15,7 +15,7 @@ use crate::tcp::{
     support::{
         cluster::{Cluster, options},
         proxy::Proxy,
-        recorder::{Endpoint, append, notice},
+        recorder::{Endpoint, append, lanes, notice},
     },
     unauthenticated::{Hello, expect_node_gets_through, stranger, until_closed},
     wait::eventually,
@@ -146,5 +146,5 @@ fn what_a_full_secured_connection_does_not_take_at_once_comes_later_and_in_order
     messages.iter().for_each(|message| one.send(message.clone()));
     proxy.heal();
     two.until("all come", |record| (record.messages.len() == messages.len()).then_some(()));
-    assert!(two.record(|record| record.messages == messages));
+    assert!(two.record(|record| lanes(&record.messages) == lanes(&messages)));
 }

@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, 
 use crate::tcp::{
     support::{
         cluster::CLUSTER,
-        recorder::{Endpoint, append, notice, numbers},
+        recorder::{Endpoint, append, lanes, notice, numbers},
     },
     unauthenticated::{Hello, stranger, until_closed},
     wait::eventually,
@@ -74,7 +74,9 @@ fn nodes_with_certificates_of_one_authority_talk() {
     one.send(large.clone());
     one.send(notice(1, 2, 7));
     two.send(notice(2, 1, 8));
-    two.until("all have come", |record| (record.messages == [large.clone(), notice(1, 2, 7)]).then_some(()));
+    two.until("all have come", |record| {
+        (lanes(&record.messages) == lanes(&[large.clone(), notice(1, 2, 7)])).then_some(())
+    });
     one.until("the answer too", |record| (numbers(&record.messages) == [8]).then_some(()));
     eventually("the round trip is known", || one.peer(2).round_trip);
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::messages;
+use super::caller;
 use crate::{
     env::{
         net::{TcpListener, TcpStream},
@@ -43,7 +43,7 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
 pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
     let mut backoff = shared.backoff(0);
     while !shared.threads.are_stopping() {
-        match listener.accept().and_then(|(socket, caller)| take(shared, socket, caller.ip())) {
+        match listener.accept().and_then(|(socket, from)| take(shared, socket, from.ip())) {
             Ok(()) => {
                 backoff.reset();
                 shared.conditions.clear(Kind::NotListening);
@@ -70,20 +70,20 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
 }
 
 /// Starts a thread for an incoming connection.
-fn take(shared: &Arc<Shared>, socket: TcpStream, caller: IpAddr) -> io::Result<()> {
+fn take(shared: &Arc<Shared>, socket: TcpStream, from: IpAddr) -> io::Result<()> {
     if shared.threads.are_stopping() {
         return Ok(());
     }
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
-    let unauthenticated = shared.unauthenticated.add_from(&socket, caller)?;
+    let unauthenticated = shared.unauthenticated.add_from(&socket, from)?;
     // Close an old connection instead of refusing the new one. A real caller has introduced itself by then, even if it
     // shares its address with a stranger.
     let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
     let name = shared.thread_name("caller");
-    shared.threads.spawn(name, move || messages::run(&own, &socket, &unauthenticated))
+    shared.threads.spawn(name, move || caller::run(&own, &socket, &unauthenticated))
 }
 
 /// Wakes the listening thread by connecting to it.

@@ -9,18 +9,18 @@ use std::io;
 use bytes::{Buf as _, Bytes};
 use slog::info;
 
-use super::messages::{ReceiveError, Receiver};
+use super::caller::{ReceiveError, Receiver};
 use crate::{
     consensus::{Envelope, Message},
     group::GroupId,
     transport::tcp::{
-        channel::{ReadHalf, WriteHalf},
+        connection::{Connection, WriteHalf},
         frame::{Frame, FrameError, FrameReader, Kind},
         snapshot::{
             partial::{Origin, SnapshotTransfer},
             spool::Spool,
         },
-        sockets::Socket,
+        state::Shared,
         statistics::add,
     },
     wire,
@@ -28,16 +28,16 @@ use crate::{
 
 /// Receives one snapshot, or the missing part of it, delivers it to the node, and acknowledges it.
 pub(crate) fn receive(
-    receiver: &Receiver<'_>,
-    socket: &Socket,
-    reading: ReadHalf,
-    writing: WriteHalf,
+    shared: &Shared,
+    receiver: &Receiver,
+    connection: Connection,
 ) -> Result<(), ReceiveError> {
-    let shared = receiver.shared;
+    let Connection { reading, writing } = connection.blocking(shared.options.timeout)?;
+    let socket = reading.socket().clone();
     let frames = FrameReader::new(reading, shared.options.max_message_bytes);
-    let mut conversation = SnapshotConnection { receiver, frames, writing };
+    let mut conversation = SnapshotConnection { shared, receiver, frames, writing };
     let (group, mut envelope, origin) = conversation.head()?;
-    let place = shared.partial_snapshots.enter(group, socket);
+    let place = shared.partial_snapshots.enter(group, &socket);
     let mut unfinished = place.lock();
     let mut spool = match unfinished.take().filter(|arrival| arrival.origin == origin) {
         Some(arrival) => arrival.spool,
@@ -57,8 +57,11 @@ pub(crate) fn receive(
     if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
         snapshot.data = spool.finish().map_err(ReceiveError::Spool)?;
     }
-    shared.deliver(group, envelope);
-    if let Some(peer) = receiver.peer() {
+    if !shared.deliver(group, envelope) {
+        // The sender must not take it for delivered.
+        return Ok(());
+    }
+    if let Some(peer) = receiver.peer(shared) {
         add(&peer.counters.snapshots_received, 1);
     }
     Ok(conversation.writing.send_frame(Kind::SnapshotReceived, &[])?)
@@ -66,15 +69,16 @@ pub(crate) fn receive(
 
 /// The receiver's side of the connection.
 struct SnapshotConnection<'a> {
-    receiver: &'a Receiver<'a>,
-    frames: FrameReader<ReadHalf>,
+    shared: &'a Shared,
+    receiver: &'a Receiver,
+    frames: FrameReader,
     writing: WriteHalf,
 }
 
 impl SnapshotConnection<'_> {
     fn next(&mut self) -> Result<Frame, ReceiveError> {
         let frame = self.frames.read_next()?;
-        self.receiver.count_bytes(frame.body.len());
+        self.receiver.count_bytes(self.shared, frame.body.len());
         Ok(frame)
     }
 
@@ -91,7 +95,7 @@ impl SnapshotConnection<'_> {
             .map(GroupId)
             .ok_or_else(misplaced)?;
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
-        let envelope = self.receiver.checked(group, wire::decode(frame.body)?)?;
+        let envelope = self.receiver.checked(self.shared, group, wire::decode(frame.body)?)?;
         let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };
         let origin = Origin { sender: self.receiver.node, last: snapshot.last, size };
         Ok((group, envelope, origin))
@@ -99,13 +103,12 @@ impl SnapshotConnection<'_> {
 
     /// Starts to receive a new snapshot. Refuses it if it is too large.
     fn begin(&mut self, size: u64) -> Result<Spool, ReceiveError> {
-        let shared = self.receiver.shared;
-        let max = shared.options.max_snapshot_bytes;
+        let max = self.shared.options.max_snapshot_bytes;
         if size > max {
             self.writing.send_frame(Kind::SnapshotRefused, &[])?;
             return Err(ReceiveError::SnapshotTooLarge { bytes: size, max });
         }
-        shared.spools.spool(size).map_err(ReceiveError::Spool)
+        self.shared.spools.spool(size).map_err(ReceiveError::Spool)
     }
 
     /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the link.
@@ -132,7 +135,7 @@ impl SnapshotConnection<'_> {
         let position = chunk.try_get_u64().map_err(|_short| misplaced())?;
         if position == 0 && spool.arrived().bytes > 0 {
             // The sender has different data, so start again.
-            *spool = self.receiver.shared.spools.spool(size).map_err(ReceiveError::Spool)?;
+            *spool = self.shared.spools.spool(size).map_err(ReceiveError::Spool)?;
         }
         let arrived = spool.arrived().bytes;
         let left = size - arrived;

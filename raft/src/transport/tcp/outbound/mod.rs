@@ -1,40 +1,35 @@
-//! The threads that connect to a peer, and send messages and snapshots to it.
+//! Connects to peers. A thread does that, and ends when it has passed the connection to the [poller](super::poller).
 
-pub(crate) mod messages;
 pub(crate) mod snapshots;
 
-use std::{io, sync::Arc};
+use std::sync::{Arc, atomic::Ordering};
 
-use slog::{info, warn};
+use slog::info;
 
 use super::{
-    channel::{Channel, ReadHalf, WriteHalf},
     connect_error::ConnectError,
+    connection::Connection,
     dial::connect_tcp,
     handshake,
     hello::{Hello, Purpose},
-    peer::Peer,
+    peer::{Peer, queue::Queued},
+    poller::Link,
     sockets::OpenSocket,
     state::Shared,
+    statistics::ConnectionRefusal,
 };
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, group::GroupId};
 
 /// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
 /// Without this limit, a caller that invents node ids could start any number of threads here.
 const MAX_LEARNED_PEERS: usize = 32;
 
-/// A connection to a peer whose handshake was successful.
-pub(super) struct Connection {
-    pub(super) reading: ReadHalf,
-    pub(super) writing: WriteHalf,
-    /// The hello of the peer, which contains its limits.
-    pub(super) limits: Hello,
-    /// Dropping it closes the connection.
-    pub(super) open: OpenSocket<()>,
-}
-
-/// Connects to `peer`. The address is resolved each time.
-pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Connection, ConnectError> {
+/// Connects to `peer`, and also returns its hello, which contains its limits. The address is resolved each time.
+fn dial(
+    shared: &Shared,
+    peer: &Peer,
+    purpose: Purpose,
+) -> Result<(Connection, Hello, OpenSocket<()>), ConnectError> {
     let is_stopping = || shared.threads.are_stopping();
     let (socket, open) = loop {
         let address = peer.address();
@@ -43,58 +38,120 @@ pub(super) fn dial(shared: &Shared, peer: &Peer, purpose: Purpose) -> Result<Con
             break (socket, open);
         }
     };
-    let mut channel = Channel::initiate(&shared.options, socket, shared.identity.cluster, peer.id)?;
-    let limits = handshake::initiate(shared, &mut channel, peer.id, purpose)?;
-    let (reading, writing) = channel.split(shared.options.timeout)?;
-    Ok(Connection { reading, writing, limits, open })
+    let mut connection = Connection::initiate(&shared.options, socket, shared.identity.cluster, peer.id)?;
+    let limits = handshake::initiate(shared, &mut connection, peer.id, purpose)?;
+    Ok((connection, limits, open))
+}
+
+/// Tries to connect to `peer` until that succeeds, or it is closed. `has_failed` says whether a connection has just ended.
+fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Link> {
+    while !peer.is_closed() {
+        if std::mem::replace(&mut has_failed, true) {
+            // The waiting messages are old, and Raft will send them again. Drop them, so that the next connection starts
+            // with new ones.
+            let mut dropped = peer.drop_waiting();
+            // Group 0 always gets a report. Other groups get one only if they had messages to send, because
+            // there may be thousands of them.
+            dropped.retain(|it| matches!(it, Queued::Message(message) if message.group != GroupId::DEFAULT));
+            shared.report_lost(dropped);
+            shared.report_unreachable(GroupId::DEFAULT, peer.id);
+            peer.pause();
+        }
+        if peer.is_closed() {
+            break;
+        }
+        let dialed = dial(shared, peer, Purpose::Messages);
+        match dialed.and_then(|(connection, limits, open)| {
+            Ok(Link::outgoing(shared, peer, connection, &limits, open)?)
+        }) {
+            Ok(link) => return Some(link),
+            Err(error) if !peer.is_closed() => {
+                peer.record_failure(&error);
+                peer.try_other_address();
+                shared.report_if_down(peer);
+            }
+            Err(_) => {}
+        }
+    }
+    // The last attempt may have failed while the peer was closed.
+    peer.conditions.forget();
+    None
 }
 
 impl Shared {
-    /// Sets the address of `node`, and starts its threads if it is new.
-    pub(super) fn set_peer(self: &Arc<Self>, node: NodeId, address: String) {
-        let _starting = self.starting.lock();
-        if node == self.identity.node || self.threads.are_stopping() {
-            return;
+    /// Sets the address of `node`, and connects to it if it is new. Does nothing for a node that is refused.
+    pub(super) fn set_peer(self: &Arc<Self>, node: NodeId, address: String) -> Option<Arc<Peer>> {
+        // Under this lock, the node cannot be refused meanwhile, and the transport cannot close its peers.
+        let mut peers = self.peers.write();
+        if node == self.identity.node || self.threads.are_stopping() || self.removed.read().contains(&node) {
+            return None;
         }
-        self.removed.write().remove(&node);
-
-        if self.peer(node).is_none_or(|peer| peer.address() != address) {
+        if peers.get(&node).is_none_or(|peer| peer.address() != address) {
             // Other messages name only the id.
             info!(self.logger, "{node} is at {address}"; "peer" => %node, "address" => &address);
         }
-        if let Some(peer) = self.peer(node) {
-            return peer.move_to(address);
-        }
-        let peer = Arc::new(Peer::new(node, address, &self.options, &self.conditions));
-        match self.start_peer(&peer) {
-            Ok(()) => drop(self.peers.write().insert(node, peer)),
-            Err(error) => {
-                warn!(self.logger, "cannot send messages to {node}, because no thread can be started for it: \
-                    {error}; raise the limit on threads, and restart this node"; "peer" => %node);
-                peer.close();
-            }
-        }
+        let new = || {
+            Arc::new(Peer::new(node, address.clone(), &self.options, &self.conditions, self.backoff(node.0)))
+        };
+        let peer = Arc::clone(peers.entry(node).or_insert_with(new));
+        drop(peers);
+        peer.move_to(address);
+        self.connect(&peer, false);
+        Some(peer)
     }
 
     /// Sets the address that a node has announced for itself. It replaces the known one, because the node knows its own
     /// address best.
     pub(super) fn learn_address(self: &Arc<Self>, node: NodeId, address: &[u8]) {
         let has_room = self.peers.read().len() < MAX_LEARNED_PEERS;
-        let Ok(address) = str::from_utf8(address) else { return };
-        if self.peer(node).is_some() || has_room {
-            self.set_peer(node, address.to_owned());
-        }
-        if let Some(peer) = self.peer(node) {
+        if let Ok(address) = str::from_utf8(address)
+            && (has_room || self.peer(node).is_some())
+            && let Some(peer) = self.set_peer(node, address.to_owned())
+        {
             peer.record_announced(address.to_owned());
         }
     }
 
-    fn start_peer(self: &Arc<Self>, peer: &Arc<Peer>) -> io::Result<()> {
+    /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the poller tries again.
+    pub(super) fn connect(self: &Arc<Self>, peer: &Arc<Peer>, has_failed: bool) {
+        if peer.is_served.swap(true, Ordering::SeqCst) {
+            return;
+        }
         let (shared, own) = (Arc::clone(self), Arc::clone(peer));
-        let name = self.thread_name(&format!("to-{}", peer.id));
-        self.threads.supervise(name, self.backoff(peer.id.0), move || messages::run(&shared, &own))?;
-        let (shared, own) = (Arc::clone(self), Arc::clone(peer));
-        let name = self.thread_name(&format!("snap-{}", peer.id));
-        self.threads.supervise(name, self.backoff(peer.id.0), move || snapshots::run(&shared, &own))
+        let run = move || match shared.threads.catch("dial", || connect(&shared, &own, has_failed)).flatten()
+        {
+            Some(link) => shared.poller.add(link),
+            None => own.is_served.store(false, Ordering::SeqCst),
+        };
+        if let Err(error) = self.threads.spawn(self.thread_name(&format!("dial-{}", peer.id)), run) {
+            peer.is_served.store(false, Ordering::SeqCst);
+            peer.record_failure(
+                &ConnectionRefusal::Unanswered
+                    .error(format!("no thread can be started for it: {error}; raise the limit on threads")),
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        consensus::NodeId,
+        logging::discard,
+        transport::tcp::{Identity, TcpOptions, TcpTransport},
+    };
+
+    #[test]
+    fn an_address_that_arrives_after_the_refusal_of_its_node_does_not_undo_that() {
+        let (mut options, identity) =
+            (TcpOptions::default(), Identity { cluster: 7, node: NodeId(1), incarnation: 1 });
+        options.overrides.incarnations_in_memory = true;
+        let transport = TcpTransport::bind("127.0.0.1:0", identity, options, discard()).unwrap();
+        let shared = &transport.running.0;
+        transport.refuse_peer(NodeId(2));
+        shared.learn_address(NodeId(2), b"127.0.0.1:1");
+        assert!(shared.peer(NodeId(2)).is_none() && shared.removed.read().contains(&NodeId(2)));
+        transport.set_peer(NodeId(2), "127.0.0.1:1");
+        assert!(shared.peer(NodeId(2)).is_some() && shared.removed.read().is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! The thread that sends snapshots to one peer. Each snapshot has its own connection, so that heartbeats never have to
+//! The thread that sends snapshots to one peer, and exists only while there are some. Each snapshot has its own connection, so that heartbeats never have to
 //! wait for it.
 //!
 //! The thread continues to send a snapshot as long as the receiver accepts more of it, however slowly. If the
@@ -7,7 +7,7 @@
 
 use std::{
     collections::VecDeque,
-    io,
+    io, iter,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -28,16 +28,16 @@ use crate::{
     },
     health::event,
     transport::tcp::{
-        channel::{ReadHalf, WriteHalf},
         connect_error::ConnectError,
+        connection::{Connection, WriteHalf},
         deadline::Deadline,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
         hello::Purpose,
-        outbound::{Connection, dial},
-        peer::{Peer, message::GroupMessage, write_buffer::TooLarge},
+        outbound::dial,
+        peer::{Peer, queue::GroupMessage, writer::TooLarge},
         snapshot::{flow_control::FlowControl, prefix::Prefix, source::Source},
         state::Shared,
-        statistics::add,
+        statistics::{Dropped, add},
     },
     util::backoff::Backoff,
     wire,
@@ -50,17 +50,24 @@ const POSITION_BYTES: usize = 8;
 /// The size of one read, when the sender skips the data that the receiver already has.
 const SKIP_BYTES: usize = 256 << 10;
 
-/// Sends snapshots to `peer` until it is closed.
-pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
-    // A snapshot is still marked as being sent, so sending it made this thread panic. Report it as lost.
-    if let Some(snapshot) = peer.snapshot.finish() {
-        shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
+/// Has `snapshot` sent to `peer`, unless one of the same group is already being sent.
+pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessage) {
+    peer.drop_messages(Dropped::Superseded, peer.snapshot.put(snapshot).into());
+    let (name, own) =
+        (shared.thread_name(&format!("snap-{}", peer.id)), (Arc::clone(shared), Arc::clone(peer)));
+    if peer.snapshot.needs_thread() && shared.threads.spawn(name, move || run(&own.0, &own.1)).is_err() {
+        iter::from_fn(|| peer.snapshot.take())
+            .for_each(|it| shared.report_snapshot(&it, SnapshotStatus::Failure));
     }
-    let mut backoff = shared.backoff(peer.id.0);
-    while let Some(snapshot) = peer.snapshot.take() {
-        let end = send(shared, peer, &snapshot, &mut backoff);
+}
+
+/// Sends snapshots to `peer` until none waits, or it is closed.
+fn run(shared: &Arc<Shared>, peer: &Peer) {
+    let mut backoff = peer.snapshot_backoff.lock();
+    while let Some(snapshot) = peer.snapshot.take().filter(|_| !peer.is_closed()) {
+        let end = shared.threads.catch("snap", || send(shared, peer, &snapshot, &mut backoff));
         peer.snapshot.finish();
-        match end {
+        match end.unwrap_or(Err(SendError::Panic)) {
             Ok(bytes) => {
                 add(&peer.counters.snapshots_sent, 1);
 
@@ -70,6 +77,7 @@ pub(crate) fn run(shared: &Arc<Shared>, peer: &Peer) {
             Err(SendError::Superseded) => {
                 debug!(peer.logger, "this node leads a newer term -> send the snapshot that it offers there");
             }
+            Err(_) if peer.is_closed() => {}
             Err(error) => {
                 add(&peer.counters.snapshots_failed, 1);
 
@@ -100,6 +108,8 @@ enum SendError {
     TooLarge(#[from] TooLarge),
     #[error("the peer has no room for {0} bytes: raise max_snapshot_bytes there")]
     NoRoom(u64),
+    #[error("its thread has panicked")]
+    Panic,
     #[error("it is of an earlier term")]
     Superseded,
 }
@@ -122,7 +132,8 @@ fn send(
         return Err(SendError::Superseded);
     };
     let mut source = Source::open(&snapshot.data).map_err(SendError::Unreadable)?;
-    let Connection { reading, writing, limits, open: _open } = dial(shared, peer, Purpose::Snapshot)?;
+    let (connection, limits, _open) = dial(shared, peer, Purpose::Snapshot)?;
+    let Connection { reading, writing } = connection.blocking(shared.options.timeout)?;
     let output = Arc::new(Output { writing: Mutex::new(writing), is_reading_source: AtomicBool::new(false) });
     let mut stream = Stream {
         shared,
@@ -205,7 +216,7 @@ struct Stream<'a> {
     peer: &'a Peer,
     message: &'a GroupMessage,
     output: &'a Output,
-    answers: FrameReader<ReadHalf>,
+    answers: FrameReader,
     buffer: BytesMut,
     next_report: Deadline,
     /// The maximum size of a piece that the peer accepts.
@@ -281,7 +292,7 @@ impl Stream<'_> {
     }
 
     fn send(&mut self, start: usize, kind: Kind) -> io::Result<()> {
-        frame::end(&mut self.buffer, start, kind, None);
+        frame::end(&mut self.buffer, start, kind);
         self.output.writing.lock().send(&self.buffer)?;
         add(&self.peer.counters.bytes_sent, self.buffer.len());
         self.buffer.clear();

@@ -1,14 +1,11 @@
 //! A node to which this one sends messages.
 
-pub(crate) mod encoded_entries;
-pub(crate) mod message;
 pub(crate) mod queue;
-pub(crate) mod write_buffer;
 pub(crate) mod writer;
 
 use std::{
     collections::VecDeque,
-    io,
+    io, iter, mem,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -23,23 +20,34 @@ use super::{
 };
 use crate::{
     consensus::NodeId,
-    env::sync::{Condvar, Mutex},
+    env::{
+        channel::{Receiver, Sender, bounded},
+        sync::Mutex,
+    },
     health::{Conditions, Kind, raise},
+    util::backoff::Backoff,
 };
-use message::{GroupMessage, Queued};
-use queue::Queue;
-use writer::PeerWriter;
-
-/// The maximum number of messages that wait for one peer. Beyond that, the oldest are dropped.
-const QUEUE_MESSAGES_MAX: usize = 4_096;
+use queue::{GroupMessage, Queue, Queued};
+use writer::{BATCH_BYTES, PeerWriter};
 
 /// A node to which this one sends messages, with its address, its queue and its statistics.
 pub(crate) struct Peer {
     pub(super) id: NodeId,
     addresses: Mutex<Addresses>,
-    pub(super) queue: Queue<Queued>,
+    pub(super) queue: Mutex<Queue>,
+    max_queue_bytes: usize,
     /// The open connection, or `None`. A thread that writes holds the lock.
     pub(super) writer: Mutex<Option<PeerWriter>>,
+    /// Whether the poller has to write.
+    pub(super) needs_write: AtomicBool,
+    /// Whether a thread connects to the peer, or the poller has the connection.
+    pub(super) is_served: AtomicBool,
+    /// The pauses between attempts to connect.
+    pub(super) backoff: Mutex<Backoff>,
+    /// The pauses after snapshots that could not be sent.
+    pub(super) snapshot_backoff: Mutex<Backoff>,
+    /// Ends the current pause, or skips the next one.
+    retry: (Sender<()>, Receiver<()>),
     pub(super) snapshot: SnapshotSlot,
     /// The open connections to the peer.
     pub(super) sockets: Sockets<()>,
@@ -71,25 +79,35 @@ impl Addresses {
 
 /// The snapshot that is being sent, and the waiting ones, at most one for each group.
 #[derive(Default)]
-pub(super) struct SnapshotSlot {
-    state: Mutex<SlotState>,
-    changed: Condvar,
-}
+pub(super) struct SnapshotSlot(Mutex<SlotState>);
 
 #[derive(Default)]
 struct SlotState {
     waiting: VecDeque<GroupMessage>,
     in_progress: Option<GroupMessage>,
-    is_closed: bool,
+    /// Whether a thread sends them. It ends when none is left.
+    has_thread: bool,
 }
 
 impl Peer {
-    pub(super) fn new(id: NodeId, address: String, options: &TcpOptions, conditions: &Conditions) -> Self {
+    pub(super) fn new(
+        id: NodeId,
+        address: String,
+        options: &TcpOptions,
+        conditions: &Conditions,
+        backoff: Backoff,
+    ) -> Self {
         let logger = conditions.logger().new(o!("peer" => id.to_string()));
         Self {
             id,
             addresses: Mutex::new(Addresses { set: address, announced: None, uses_announced: false }),
-            queue: Queue::new(QUEUE_MESSAGES_MAX, options.max_queue_bytes),
+            queue: Mutex::default(),
+            max_queue_bytes: options.max_queue_bytes,
+            needs_write: AtomicBool::new(false),
+            is_served: AtomicBool::new(false),
+            snapshot_backoff: Mutex::new(backoff.clone()),
+            backoff: Mutex::new(backoff),
+            retry: bounded(1),
             writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
             sockets: Sockets::new(),
@@ -117,7 +135,7 @@ impl Peer {
             }
         }
         self.sockets.close_all();
-        self.queue.hurry();
+        self.retry_now();
     }
 
     /// Records the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
@@ -144,29 +162,45 @@ impl Peer {
 
     /// Queues a message for [`send_queued`](Self::send_queued). Returns the messages that were dropped to make room.
     pub(super) fn enqueue(&self, queued: Queued) -> Vec<Queued> {
-        let dropped = self.queue.push(queued);
+        let dropped = self.queue.lock().push(queued, self.max_queue_bytes);
         self.drop_messages(Dropped::QueueFull, dropped.len());
         dropped
     }
 
-    /// Sends the queued messages without blocking. If the connection does not accept them, or another thread is
-    /// writing, the peer's thread sends them.
-    pub(super) fn send_queued(&self) {
-        self.queue.send(&self.writer, |writer| writer.try_write(self));
+    /// Sends the queued messages if they are few, and the connection is free. Returns `false` if the poller has to be woken for them.
+    pub(super) fn send_queued(&self) -> bool {
+        let (count, bytes) = self.queue.lock().length();
+        let is_done = count == 0
+            || match self.writer.try_lock().as_deref_mut() {
+                // The poller writes when it has a new connection.
+                Some(None) => true,
+                Some(Some(writer)) if bytes <= BATCH_BYTES && !writer.is_busy() => writer
+                    .write(self)
+                    .inspect_err(|_| self.sockets.close_all())
+                    .is_ok_and(|has_more| !has_more),
+                // A thread that is writing may have missed the new messages.
+                Some(Some(_)) | None => false,
+            };
+        is_done || self.needs_write.swap(true, Ordering::SeqCst)
     }
 
-    /// Sends a snapshot, unless one of the same group is already being sent.
-    pub(super) fn send_snapshot(&self, snapshot: GroupMessage) {
-        if self.snapshot.put(snapshot) {
-            self.drop_messages(Dropped::Superseded, 1);
-        }
-    }
-
-    /// Removes the waiting messages and snapshots, because there is no connection, and returns them.
-    pub(super) fn drop_waiting(&self) -> VecDeque<Queued> {
-        let dropped = self.queue.clear();
+    /// Removes the waiting messages, because there is no connection, and returns them.
+    pub(super) fn drop_waiting(&self) -> Vec<Queued> {
+        let mut queue = mem::take(&mut *self.queue.lock());
+        let dropped: Vec<_> = iter::from_fn(|| queue.pop()).collect();
         self.drop_messages(Dropped::Disconnected, dropped.len());
         dropped
+    }
+
+    /// Waits before the next attempt to connect.
+    pub(super) fn pause(&self) {
+        let wait = self.backoff.lock().next();
+        let _is_early = self.retry.1.recv_timeout(wait);
+    }
+
+    /// Ends the current pause, or skips the next one.
+    pub(super) fn retry_now(&self) {
+        let _is_new = self.retry.0.try_send(());
     }
 
     pub(super) fn drop_messages(&self, reason: Dropped, count: usize) {
@@ -205,14 +239,14 @@ impl Peer {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.queue.is_closed()
+        self.sockets.is_closed()
     }
 
-    /// Stops sending to the peer, and ends its threads.
+    /// Stops sending to the peer, and ends the threads that connect to it or send it snapshots.
     pub(super) fn close(&self) {
-        self.queue.close();
-        self.snapshot.close();
         self.sockets.close();
+        self.retry_now();
+        self.conditions.forget();
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -229,12 +263,12 @@ impl SnapshotSlot {
     /// start again, and might never finish. When the current transfer ends, the transport reports that to the node,
     /// which then offers another snapshot if the peer still needs one.
     ///
-    /// Returns whether the new snapshot replaces one that is being sent. This happens if that one is from an earlier
+    /// Returns whether the new snapshot replaces another one. That happens to one that is being sent if it is from an earlier
     /// term, because the receiver would ignore it.
-    fn put(&self, snapshot: GroupMessage) -> bool {
-        let mut state = self.state.lock();
+    pub(super) fn put(&self, snapshot: GroupMessage) -> bool {
+        let mut state = self.0.lock();
         let in_progress = state.in_progress.as_ref().filter(|other| other.group == snapshot.group);
-        if state.is_closed || in_progress.is_some_and(|other| other.envelope.term >= snapshot.envelope.term) {
+        if in_progress.is_some_and(|other| other.envelope.term >= snapshot.envelope.term) {
             return false;
         }
         let mut superseded = in_progress.is_some();
@@ -244,37 +278,34 @@ impl SnapshotSlot {
         } else {
             state.waiting.push_back(snapshot);
         }
-        self.changed.notify_all();
         superseded
     }
 
-    /// Waits for the next snapshot to send. Returns `None` when the peer is closed.
+    /// Returns whether the caller has to start a thread, which calls [`take`](Self::take) until that returns `None`.
+    pub(super) fn needs_thread(&self) -> bool {
+        !mem::replace(&mut self.0.lock().has_thread, true)
+    }
+
+    /// Returns the next snapshot to send.
     pub(super) fn take(&self) -> Option<GroupMessage> {
-        let mut state = self.state.lock();
-        while state.waiting.is_empty() && !state.is_closed {
-            self.changed.wait(&mut state);
-        }
-        state.in_progress = if state.is_closed { None } else { state.waiting.pop_front() };
+        let mut state = self.0.lock();
+        state.in_progress = state.waiting.pop_front();
+        state.has_thread = state.in_progress.is_some();
         state.in_progress.clone()
     }
 
     /// Returns whether the snapshot that is being sent is obsolete.
     pub(super) fn is_superseded(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.0.lock();
         let is_of_group = |other: &GroupMessage| {
             state.in_progress.as_ref().is_some_and(|in_progress| in_progress.group == other.group)
         };
-        state.is_closed || state.waiting.iter().any(is_of_group)
+        state.waiting.iter().any(is_of_group)
     }
 
-    /// Ends the current transfer, whether it was successful or not. Returns its snapshot, if there was one.
-    pub(super) fn finish(&self) -> Option<GroupMessage> {
-        self.state.lock().in_progress.take()
-    }
-
-    fn close(&self) {
-        self.state.lock().is_closed = true;
-        self.changed.notify_all();
+    /// Ends the current transfer, whether it was successful or not.
+    pub(super) fn finish(&self) {
+        self.0.lock().in_progress = None;
     }
 }
 
@@ -291,24 +322,15 @@ mod tests {
     };
 
     #[test]
-    fn the_snapshots_that_wait_for_a_removed_peer_are_not_sent() {
-        let snapshots = SnapshotSlot::default();
-        for group in [GroupId(1), GroupId(2)] {
-            let (from, to, term) = (NodeId(1), NodeId(2), Term(1));
-            snapshots.put(GroupMessage {
-                group,
-                envelope: Envelope { from, to, term, message: Message::TimeoutNow },
-            });
-        }
-        assert!(snapshots.take().is_some());
-        snapshots.close();
-        assert!(snapshots.take().is_none());
-    }
-
-    #[test]
     fn a_connection_to_the_old_address_is_not_used_if_the_peer_has_moved_meanwhile() {
         let logger = Logger::root(Discard, o!());
-        let peer = Peer::new(NodeId(2), "old".to_owned(), &TcpOptions::default(), &Conditions::new(logger));
+        let peer = Peer::new(
+            NodeId(2),
+            "old".to_owned(),
+            &TcpOptions::default(),
+            &Conditions::new(logger),
+            Backoff::new(Duration::from_secs(1), Duration::from_secs(1), 1),
+        );
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::new(
             TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60)).unwrap(),

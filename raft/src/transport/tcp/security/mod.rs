@@ -30,11 +30,6 @@ pub(crate) trait Codec: Send + Sync {
         false
     }
 
-    /// Returns whether the codec changes the bytes. If it does not, the caller can save a copy by not calling it.
-    fn encrypts(&self) -> bool {
-        true
-    }
-
     /// Returns the role that the other side has proved.
     fn role(&self) -> Role;
 
@@ -66,10 +61,6 @@ impl Codec for PlainCodec {
     fn seal(&self, plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
         raw.extend_from_slice(plain);
         Ok(())
-    }
-
-    fn encrypts(&self) -> bool {
-        false
     }
 
     /// Any caller could claim to be a server, so a weaker role would protect nothing.

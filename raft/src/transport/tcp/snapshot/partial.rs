@@ -65,13 +65,17 @@ impl PartialSnapshots {
         Arc::clone(&place.unfinished)
     }
 
-    /// Drops the snapshots that no sender has continued in time.
-    pub(crate) fn drop_old(&self) {
+    /// Removes the snapshots that no sender has continued in time. Dropping the result deletes their files.
+    pub(crate) fn take_old(&self) -> Vec<Unfinished> {
+        let mut old = Vec::new();
         self.places.lock().retain(|_, place| {
             let is_used = Arc::strong_count(&place.unfinished) > 1;
-            let is_kept = |arrival: &SnapshotTransfer| !arrival.deadline.has_passed();
-            is_used || place.unfinished.lock().as_ref().is_some_and(is_kept)
+            let is_recent = |arrival: &SnapshotTransfer| !arrival.deadline.has_passed();
+            let is_kept = is_used || place.unfinished.lock().as_ref().is_some_and(is_recent);
+            old.extend((!is_kept).then(|| Arc::clone(&place.unfinished)));
+            is_kept
         });
+        old
     }
 }
 

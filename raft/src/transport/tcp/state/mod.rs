@@ -22,8 +22,9 @@ use super::{
     options::TcpOptions,
     peer::{
         Peer,
-        message::{Content, GroupMessage, Queued},
+        queue::{GroupMessage, Queued},
     },
+    poller::PollerHandle,
     snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
     statistics::Counters,
@@ -31,7 +32,7 @@ use super::{
 };
 use crate::{
     consensus::{Envelope, NodeId, SnapshotStatus},
-    env::sync::{Mutex, RwLock},
+    env::sync::RwLock,
     group::GroupId,
     health::{Conditions, event},
     transport::heartbeat::{HeartbeatInbox, ServerHeartbeat},
@@ -74,8 +75,7 @@ pub(crate) struct Shared {
     pub(super) counters: Counters,
     pub(super) conditions: Conditions,
     pub(super) threads: Arc<Threads>,
-    /// Locked while the threads of a peer are started, so that none is started after the transport has stopped.
-    pub(super) starting: Mutex<()>,
+    pub(super) poller: PollerHandle,
 }
 
 impl Shared {
@@ -84,11 +84,20 @@ impl Shared {
         self.client_acceptor.read().clone()
     }
 
-    /// Delivers a message to its receiver.
-    pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) {
-        match self.inboxes.of_replica(group, envelope.to) {
+    /// Delivers a message to its receiver. Returns `false` if that is not attached.
+    pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) -> bool {
+        let inbox = self.inboxes.of_replica(group, envelope.to);
+        match &inbox {
             Some(inbox) => inbox.deliver(envelope),
             None => self.record_unattached(group, envelope.from),
+        }
+        inbox.is_some()
+    }
+
+    /// Sends the messages that are queued for `peer`, or has the poller do that.
+    pub(super) fn send_queued(&self, peer: &Peer) {
+        if !peer.send_queued() {
+            self.poller.wake();
         }
     }
 
@@ -142,9 +151,9 @@ impl Shared {
 
     /// Reports dropped messages to their senders, once for each receiver.
     pub(super) fn report_lost(&self, messages: impl IntoIterator<Item = Queued>) {
-        let receiver = |queued: Queued| match queued.content {
-            Content::Message(message, _) => Some((message.group, message.envelope.to)),
-            Content::ServerHeartbeat(_) => None,
+        let receiver = |queued: Queued| match queued {
+            Queued::Message(message) => Some((message.group, message.envelope.to)),
+            Queued::ServerHeartbeat(_) => None,
         };
         let receivers: BTreeSet<_> = messages.into_iter().filter_map(receiver).collect();
         receivers.into_iter().for_each(|(group, node)| self.report_unreachable(group, node));
@@ -159,6 +168,10 @@ impl Shared {
 
     pub(super) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
         self.peers.read().get(&node).cloned()
+    }
+
+    pub(super) fn all_peers(&self) -> Vec<Arc<Peer>> {
+        self.peers.read().values().cloned().collect()
     }
 
     /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not

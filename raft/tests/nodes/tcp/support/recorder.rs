@@ -10,9 +10,11 @@ use quorate::{
     transport::tcp::{Identity, TcpSender},
 };
 
-use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
-    support::cluster::{identity, in_memory, logger},
+    support::{
+        cluster::{identity, in_memory, logger},
+        statistics::{PeerStatistics, TransportStatistics},
+    },
     wait::eventually,
 };
 
@@ -155,4 +157,9 @@ pub(crate) fn numbers(messages: &[Envelope]) -> Vec<u64> {
         Some(commit.0)
     };
     messages.iter().filter_map(number).collect()
+}
+
+/// Returns the appends among `messages`, and the others, which may have overtaken them.
+pub(crate) fn lanes(messages: &[Envelope]) -> (Vec<&Envelope>, Vec<&Envelope>) {
+    messages.iter().partition(|envelope| matches!(envelope.message, Message::AppendRequest { .. }))
 }

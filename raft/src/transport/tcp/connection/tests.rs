@@ -1,4 +1,4 @@
-//! Tests of channels over real sockets.
+//! Tests of connections over real sockets.
 
 use std::thread;
 
@@ -11,21 +11,21 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the two ends of a connection, the caller's first.
-fn channels(options: &TcpOptions) -> (Channel, Channel) {
+fn connections(options: &TcpOptions) -> (Connection, Connection) {
     let options = &TcpOptions { timeout: TIMEOUT, ..options.clone() };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let outgoing = connect_tcp(&listener.local_addr().unwrap().to_string(), TIMEOUT, || false).unwrap();
     let incoming = Socket::new(listener.accept().unwrap().0);
     thread::scope(|scope| {
-        let responder = scope.spawn(|| Channel::respond(options, incoming).unwrap());
-        (Channel::initiate(options, outgoing, 7, NodeId(2)).unwrap(), responder.join().unwrap())
+        let responder = scope.spawn(|| Connection::respond(options, incoming).unwrap());
+        (Connection::initiate(options, outgoing, 7, NodeId(2)).unwrap(), responder.join().unwrap())
     })
 }
 
 /// Returns the two ends of one direction of a connection.
 pub(crate) fn direction(options: &TcpOptions) -> (WriteHalf, ReadHalf) {
-    let (one, other) = channels(options);
-    (one.split(TIMEOUT).unwrap().1, other.split(TIMEOUT).unwrap().0)
+    let (one, other) = connections(options);
+    (one.blocking(TIMEOUT).unwrap().writing, other.blocking(TIMEOUT).unwrap().reading)
 }
 
 fn with_and_without_a_secret() -> [TcpOptions; 2] {
@@ -35,30 +35,28 @@ fn with_and_without_a_secret() -> [TcpOptions; 2] {
 #[test]
 fn data_that_arrives_with_the_hello_is_read_after_the_handshake() {
     for options in with_and_without_a_secret() {
-        let ((mut one, mut other), mut bytes) = (channels(&options), [0; 5]);
+        let ((mut one, mut other), mut bytes) = (connections(&options), [0; 5]);
         one.writing.send(b"hellofirst").unwrap();
         other.reading.read_exact(&mut bytes).unwrap();
-        other.split(TIMEOUT).unwrap().0.read_exact(&mut bytes).unwrap();
+        other.blocking(TIMEOUT).unwrap().reading.read_exact(&mut bytes).unwrap();
         assert_eq!(&bytes, b"first");
     }
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn what_a_full_socket_does_not_take_is_sent_once_and_in_order() {
     let data: Vec<u8> = (0..=250).cycle().take(50_000).collect();
     for options in with_and_without_a_secret() {
-        let ((mut writing, mut reading), mut expected) = (direction(&options), Vec::new());
-        while writing.can_try_send() {
-            writing.try_send(&mut [&data[..100], &data[..0], &data[100..]].map(IoSlice::new));
+        let ((one, mut other), mut expected) = (connections(&options), Vec::new());
+        let mut writing = one.nonblocking().unwrap().writing;
+        while writing.try_flush().unwrap() {
+            writing.push(&data).unwrap();
             expected.extend_from_slice(&data);
         }
-        expected.extend_from_slice(&data);
-        let mut received = vec![0; expected.len()];
-        thread::scope(|scope| {
-            scope.spawn(|| reading.read_exact(&mut received).unwrap());
-            writing.send_vectored(&mut [&data[..0], &data[..7], &data[7..]].map(IoSlice::new)).unwrap();
-        });
-        assert!(received == expected && writing.can_try_send());
+        while other.reading.data.len() < expected.len() {
+            writing.try_flush().unwrap();
+            other.reading.fill(&mut [0; 30_000]).unwrap();
+        }
+        assert!(other.reading.data == expected && writing.unsent_bytes() == 0);
     }
 }

@@ -1,0 +1,76 @@
+//! The TCP transport on a slow link.
+
+use std::time::Duration;
+
+use quorate::{
+    Entries, Entry, EntryId, Envelope, GroupId, Inbox, LogIndex, Message, NodeId, SnapshotStatus, TcpOptions,
+    TcpTransport, Term, Transport as _,
+    internals::env::channel::{Sender, unbounded},
+    logging,
+    transport::tcp::Identity,
+};
+use quorate_simulator::os::{self, Config, Link, Os, sleep};
+
+use crate::{SECOND, cluster::ADDRESSES, machine};
+
+struct Arrivals(Sender<Envelope>);
+
+impl Inbox for Arrivals {
+    fn deliver(&self, envelope: Envelope) {
+        self.0.send(envelope).unwrap();
+    }
+
+    fn report_unreachable(&self, _node: NodeId) {}
+
+    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
+}
+
+fn bind(node: u8) -> TcpTransport {
+    let mut options = TcpOptions { insecure: true, ..TcpOptions::default() };
+    options.overrides.incarnations_in_memory = true;
+    let identity = Identity { cluster: 7, node: NodeId(node.into()), incarnation: 1 };
+    TcpTransport::bind(ADDRESSES[usize::from(node) - 1], identity, options, logging::discard()).unwrap()
+}
+
+fn envelope(message: Message) -> Envelope {
+    Envelope { from: NodeId(1), to: NodeId(2), term: Term(1), message }
+}
+
+#[test]
+fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
+    let run = |os: Os| {
+        os.set_default_link(Link { bytes_per_second: 100_000_000 / 8, ..Link::default() });
+        let processes = [1, 2].map(|node| (node, machine(&os, node).start_process("transport")));
+        let [one, two] =
+            processes.clone().map(|(node, it)| it.spawn("bind", move || bind(node)).join().unwrap());
+        let [(entries, appended), (others, arrived)] = [unbounded(), unbounded()];
+        two.attach_group(GroupId(1), NodeId(2), Arrivals(entries));
+        two.attach_group(GroupId(2), NodeId(2), Arrivals(others));
+        let clock = os.clone();
+        let send = move || {
+            one.set_peer(NodeId(2), ADDRESSES[1]);
+            sleep(SECOND / 10);
+            let entries =
+                Entries::try_from(vec![Entry::command(EntryId::new(1, 1), vec![7; 1 << 20])]).unwrap();
+            let append = Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(0) };
+            one.sender_of(GroupId(1)).send(&mut vec![envelope(append); 16]);
+            let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Vec::new().into() };
+            let delays =
+                [heartbeat, Message::PreVoteRequest { last: EntryId::ZERO, priority: 0, committed: None }]
+                    .map(|message| {
+                        sleep(SECOND / 50);
+                        let sent = clock.now();
+                        one.sender_of(GroupId(2)).send(&mut vec![envelope(message)]);
+                        arrived.recv().map(|_| clock.now().saturating_sub(sent)).unwrap()
+                    });
+            assert_eq!(appended.iter().take(16).count(), 16);
+            delays
+        };
+        let delays = processes[0].1.spawn("send", send).join().unwrap();
+        processes.iter().for_each(|(_, process)| process.kill());
+        delays
+    };
+    // One append needs 84 ms, and the buffer of the socket 21 ms.
+    let delays = os::run(Config::new(1), run).result.unwrap();
+    assert!(delays.iter().all(|delay| *delay < Duration::from_millis(110)), "{delays:?}");
+}
