@@ -110,7 +110,3 @@ fn describe(error: &OpenError) -> String {
         error.to_string()
     }
 }
-
-pub(crate) fn list<'a>(addresses: impl IntoIterator<Item = &'a String>) -> String {
-    addresses.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
-}

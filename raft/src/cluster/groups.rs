@@ -14,7 +14,7 @@ use crate::{
     env,
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME},
-    metadata::{GroupChange, GroupReply, MetadataCommand, MetadataReply},
+    metadata::{GroupChange, GroupReply, MetadataCommand},
     replica::{GroupConfig, Replica, ReplicaSlot},
     runtime::StopReason,
     typed::{CallError, State},
@@ -74,11 +74,7 @@ impl Cluster {
                     state_type: state_type.to_owned(),
                 })
             };
-            for reply in self.commit(&names.iter().map(create).collect::<Vec<_>>(), limit)? {
-                if let MetadataReply::Groups(reply) = reply {
-                    self.check_reply(reply)?;
-                }
-            }
+            self.commit(&names.iter().map(create).collect::<Vec<_>>(), limit)?;
         }
         Ok(())
     }
@@ -166,17 +162,17 @@ impl Cluster {
     pub(super) fn reconcile_replica(&self, group: GroupId) -> Result<(), ServerError> {
         let Some(slot) = self.slot(group) else { return Ok(()) };
         if !self.context.metadata.read().groups.was_removed(group) {
-            return slot.reconcile(&self.context);
+            return slot.reconcile();
         }
         // It no longer matters whether the replica had stopped by itself.
-        let _reason = slot.end(CallError::GroupRemoved, &self.context, true);
+        let _reason = slot.end(CallError::GroupRemoved, true);
         self.slots.write().remove(&group);
         Ok(())
     }
 
     /// Stops the group's replica, calls `meanwhile`, and starts it again. Returns `None` if it is not running, or does not start.
     pub(super) fn restart_replica<T>(&self, group: GroupId, meanwhile: impl FnOnce() -> T) -> Option<T> {
-        let restarted = self.slot(group)?.restart(&self.context, meanwhile);
+        let restarted = self.slot(group)?.restart(meanwhile);
         restarted.unwrap_or_else(|reason| {
             error!(
                 self.context.logger,
@@ -212,13 +208,12 @@ impl Cluster {
             // The main group starts at every start of the server, so its data stay until that is removed.
             groups.last_replica_on(group, server).filter(|_| !is_here && group != GroupId::MAIN)
         };
-        let (Some(last), Some(resources), None) = (departed, self.context.resources(), self.replica(group))
-        else {
+        let (Some(last), Some(log), None) = (departed, self.context.log(), self.replica(group)) else {
             return Ok(());
         };
         self.context.versions.forget(group, self.slot(group).map(|slot| slot.known_version()));
         self.forget_comparisons(group);
-        resources.log.remove_group(group, last)?;
+        log.remove_group(group, last)?;
         Ok(self.context.states.remove(group, None)?)
     }
 }

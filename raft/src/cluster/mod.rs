@@ -26,12 +26,13 @@ mod reconciler;
 mod registration;
 mod repair;
 mod requests;
-pub(crate) mod startup;
+mod startup;
 mod state_copy;
 mod status;
 mod upgrade;
 mod verification;
 mod watchdog;
+mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,10 +42,11 @@ use std::{
 
 pub(crate) use self::{
     event_log::EventLog,
-    reconciler::{ReconcilerThread, discovery::discover},
+    reconciler::discovery::discover,
     registration::serve_locate,
-    repair::{RemotePeers, RepairSource, RepairThread},
-    watchdog::WatchdogThreads,
+    repair::{RemotePeers, RepairSource},
+    startup::{Join, JoinService},
+    workers::Workers,
 };
 use crate::{
     admin::{AdminError, ClusterStatus},
@@ -115,11 +117,7 @@ impl Cluster {
             Instant::now(),
         );
         Arc::new_cyclic(|cluster| Self {
-            metrics: Metrics::new(
-                context.server,
-                Arc::new(metrics::ClusterMetrics(cluster.clone())),
-                Arc::default(),
-            ),
+            metrics: Metrics::new(context.server, Arc::new(Weak::clone(cluster)), Arc::default()),
             watchdog: Mutex::new(watchdog::Watchdog::new(&config)),
             context,
             metadata_replica,
@@ -201,15 +199,21 @@ impl Cluster {
     }
 
     /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known. This is safe
-    /// for all commands that change the tables.
+    /// for all commands that change the tables. Fails if the placement table refuses one of them.
     fn commit(
         &self,
         commands: &[MetadataCommand],
         limit: Duration,
     ) -> Result<Vec<MetadataReply>, AdminError> {
-        self.retry(limit, |rest| {
+        let replies = self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
-        })
+        })?;
+        for reply in &replies {
+            if let MetadataReply::Groups(reply) = reply {
+                self.check_reply(*reply)?;
+            }
+        }
+        Ok(replies)
     }
 
     /// Repeats `attempt` until it returns a result, the server stops, or `limit` is over. Passes the remaining time to it.
@@ -307,7 +311,7 @@ impl Cluster {
         let (mut failed, mut hung) = (Ok(()), Ok(()));
         // When one group has used up the time for its end, all others have had as much.
         for slot in slots.iter().rev() {
-            match slot.end(CallError::STOPPED, &self.context, hung.is_ok()) {
+            match slot.end(CallError::STOPPED, hung.is_ok()) {
                 end @ Err(StopReason::Hung(_)) => hung = end,
                 end if slot.group <= GroupId::MAIN => failed = failed.and(end),
                 _ => {}

@@ -106,7 +106,8 @@ impl Record {
 }
 
 impl Applying {
-    pub(super) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
+    /// Reads what the replicas have done before this start.
+    pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         let bytes = atomic_file::read(&*files, &path).unwrap_or_else(|error| {
             if is_damage(&error) {
                 // A page that cannot be read cannot be written in parts either, so only a new file can hold marks.

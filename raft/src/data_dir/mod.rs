@@ -40,7 +40,6 @@ pub(crate) use self::{
 use crate::{
     error::ServerError,
     storage::{FileSystem, sync_directories_above},
-    typed::States,
 };
 
 /// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
@@ -143,30 +142,11 @@ impl DataDir {
         self.path.join(name)
     }
 
-    /// Returns the directory for states that are durable by themselves.
-    pub(crate) fn states(&self) -> States {
-        States::new(Arc::clone(&self.files), self.join("states"))
-    }
-
-    /// Returns the commands that are skipped, and the promises to await such decisions.
-    pub(crate) fn skips(&self) -> Result<Skips, ServerError> {
-        Skips::open(Arc::clone(&self.files), self.join("skips"))
-    }
-
-    /// Returns what the replicas have done before this start.
-    pub(crate) fn applying(&self) -> Applying {
-        Applying::open(Arc::clone(&self.files), self.join("applying"))
-    }
-
-    /// Returns the error for a failed write to the directory.
-    pub(crate) fn failed(&self, source: io::Error) -> ServerError {
-        ServerError::Directory { path: self.path.clone(), source }
-    }
-
     /// Stores the next stage. It is durable when this returns.
     pub(crate) fn set_stage(&mut self, stage: Stage) -> Result<(), ServerError> {
         let identity = IdentityFile { stage, ..self.identity.clone() };
-        identity.write(&*self.files, &self.path).map_err(|source| self.failed(source))?;
+        let failed = |source| ServerError::Directory { path: self.path.clone(), source };
+        identity.write(&*self.files, &self.path).map_err(failed)?;
         self.identity = identity;
         Ok(())
     }

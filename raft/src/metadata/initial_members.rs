@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// One of the servers with which a cluster begins.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct InitialMember {
     /// The address at which the others reach it.
     pub(crate) address: String,

@@ -337,15 +337,12 @@ impl MemberTable {
         if self.was_removed(NodeId(node)) {
             return MemberReply::Done;
         }
-        if !self.members.contains_key(&node) {
-            return MemberReply::NotListed;
-        }
-        if !self.can_leave(node) {
+        let can_leave = self.can_leave(node);
+        let Some(member) = self.members.get_mut(&node) else { return MemberReply::NotListed };
+        if !can_leave {
             return MemberReply::LastVoter;
         }
-        if let Some(member) = self.members.get_mut(&node) {
-            member.state = MemberState::Leaving;
-        }
+        member.state = MemberState::Leaving;
         MemberReply::Done
     }
 

@@ -8,6 +8,7 @@ use crate::{
     group::GroupId,
     protocol::ReplicaSummary,
     storage::{LogSummary, describe_entries},
+    util::list,
 };
 
 /// What to do next. The numbers are indexes of entries.
@@ -192,8 +193,4 @@ fn nobody(what: &str, others: &Summaries) -> String {
     } else {
         format!("none of {} has {what}", list(others.keys()))
     }
-}
-
-fn list<'a>(servers: impl IntoIterator<Item = &'a NodeId>) -> String {
-    servers.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }

@@ -75,10 +75,10 @@ pub(crate) struct NodeResources {
 }
 
 /// A replica that must run on this server.
-pub(super) struct ReplicaSpec {
+pub(crate) struct ReplicaSpec {
     pub(super) node: NodeId,
     /// The members with which the group began.
-    pub(super) initial_members: Membership,
+    pub(crate) initial_members: Membership,
     /// The epoch and the version with which it began.
     pub(super) system: SystemState,
     /// Whether the replica campaigns at once if the group is new.
@@ -91,13 +91,18 @@ impl ServerContext {
         self.resources.read().clone()
     }
 
+    /// Returns the log, unless the server has stopped.
+    pub(crate) fn log(&self) -> Option<DiskLog> {
+        self.resources.read().as_ref().map(|resources| resources.log.clone())
+    }
+
     /// Returns whether the server has begun to stop its replicas.
     pub(crate) fn is_stopping(&self) -> bool {
         self.resources.read().is_none()
     }
 
     /// Returns the replica of the group that must run on this server, if there is one.
-    pub(super) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
+    pub(crate) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
         let metadata = self.metadata.read();
         // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
         if group <= GroupId::MAIN {
@@ -127,11 +132,6 @@ impl ServerContext {
         if let Some(placement) = placement.filter(|it| it.replica_on(self.server).is_some()) {
             self.failures.skips.learn(group, placement.skip_round, &placement.skipped);
         }
-    }
-
-    /// Returns the members with which a group began, if it must have a replica on this server.
-    pub(crate) fn initial_members_of(&self, group: GroupId) -> Option<Membership> {
-        self.spec(group).map(|spec| spec.initial_members)
     }
 }
 

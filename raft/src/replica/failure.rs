@@ -98,8 +98,8 @@ pub(super) struct ApplyGuard {
 impl Failures {
     pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
         Ok(Self {
-            skips: directory.skips()?,
-            applying: Arc::new(directory.applying()),
+            skips: Skips::open(directory.shared_files(), directory.join("skips"))?,
+            applying: Arc::new(Applying::open(directory.shared_files(), directory.join("applying"))),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
             logger: logger.clone(),

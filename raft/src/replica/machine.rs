@@ -99,7 +99,7 @@ impl ReplicaMachine {
             state,
             applied: EntryId::ZERO,
             journal,
-            watchers: Watchers::new(),
+            watchers: Watchers::default(),
         }
     }
 

@@ -90,7 +90,11 @@ impl UserState for Arc<MetadataCache> {
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        MetadataCache::restore(self, codec::decode(&bytes).map_err(RestoreError::new)?);
+        let metadata: ClusterMetadata = codec::decode(&bytes).map_err(RestoreError::new)?;
+        let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
+        let before = mem::replace(&mut *self.metadata.write(), metadata);
+        self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
+        self.update_peers(&before.members);
         Ok(())
     }
 }
@@ -124,14 +128,6 @@ impl MetadataCache {
         self.changed.lock().extend(changed);
         before.iter().for_each(|before| self.update_peers(before));
         reply
-    }
-
-    /// Replaces the metadata with those from a snapshot.
-    pub(super) fn restore(&self, metadata: ClusterMetadata) {
-        let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
-        let before = mem::replace(&mut *self.metadata.write(), metadata);
-        self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
-        self.update_peers(&before.members);
     }
 
     /// Has the reconciler look at a group again.

@@ -32,7 +32,6 @@ pub(crate) use self::{
 use self::{
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
-    versions::Versions,
 };
 use crate::{
     consensus::{NodeId, StateRole},
@@ -41,7 +40,6 @@ use crate::{
     runtime::{Consistency, Handle, Outcome, Outcomes, RefusalReason, Ticket},
     sessions::SessionResponse,
     task::{sleep, until},
-    util::blocking_pool::BlockingPool,
 };
 
 /// A running replica of a group.
@@ -49,9 +47,7 @@ pub(crate) struct Replica {
     pub(crate) group: GroupId,
     pub(crate) node: Handle<ReplicaMachine>,
     state_type: StateType,
-    versions: Arc<Versions>,
-    read_threads: Arc<BlockingPool>,
-    failures: Arc<Failures>,
+    context: Arc<ServerContext>,
 }
 
 impl Replica {
@@ -67,12 +63,12 @@ impl Replica {
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
     pub(crate) fn failed_at(&self) -> Option<u64> {
-        self.failures.of(self.group).map(|failure| failure.index)
+        self.context.failures.of(self.group).map(|failure| failure.index)
     }
 
     /// Returns the version of the state that is active.
     pub(crate) fn state_version(&self) -> u32 {
-        self.versions.active(self.group)
+        self.context.versions.active(self.group)
     }
 
     /// Returns the latest version of the state that the program supports.

@@ -32,6 +32,7 @@ pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
     pub(crate) name: String,
     state_type: StateType,
+    context: Arc<ServerContext>,
     /// Locked while a replica starts or stops.
     runner: Mutex<Runner>,
     /// Separate from `runner`, so that clients do not wait for its lock.
@@ -57,32 +58,32 @@ type OpenState = dyn Fn(Place) -> Result<Box<dyn UserState>, DatabaseError> + Se
 impl ReplicaSlot {
     /// Returns an empty slot. Each of its replicas begins with the state `initial`.
     pub(crate) fn new<S: State>(
-        context: &ServerContext,
+        context: &Arc<ServerContext>,
         group: GroupId,
         name: &str,
         config: GroupConfig,
         initial: S,
     ) -> Self {
         let state_type = StateType::of::<S>();
-        context
-            .versions
-            .types
-            .lock()
-            .extend((S::VERSION > 1).then(|| (state_type.name.to_owned(), S::VERSION)));
-        Self::of(group, name, state_type, config, Box::new(move |place| initial.clone().open_in(place)))
+        if S::VERSION > 1 {
+            context.versions.types.lock().insert(state_type.name.to_owned(), S::VERSION);
+        }
+        let open = move |place| initial.clone().open_in(place);
+        Self::of(context, group, name, state_type, config, Box::new(open))
     }
 
     /// Returns the slot for the metadata.
-    pub(crate) fn of_metadata(context: &ServerContext, config: &GroupConfig) -> Self {
+    pub(crate) fn of_metadata(context: &Arc<ServerContext>, config: &GroupConfig) -> Self {
         let (cache, mut config) = (Arc::clone(&context.metadata), config.for_named_group());
         config.node.overrides.syncs_commit_index = true;
         // This group is nearly always idle, and never quiesces.
         config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
-        Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
+        Self::of(context, GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
     }
 
     fn of(
+        context: &Arc<ServerContext>,
         group: GroupId,
         name: &str,
         state_type: StateType,
@@ -94,6 +95,7 @@ impl ReplicaSlot {
             group,
             name: name.to_owned(),
             state_type,
+            context: Arc::clone(context),
             runner,
             replica: RwLock::default(),
             latest: Mutex::default(),
@@ -127,15 +129,15 @@ impl ReplicaSlot {
     }
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
-    pub(crate) fn reconcile(&self, context: &ServerContext) -> Result<(), ServerError> {
-        let runner = &mut *self.runner.lock();
+    pub(crate) fn reconcile(&self) -> Result<(), ServerError> {
+        let (context, runner) = (&self.context, &mut *self.runner.lock());
         // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
         let spec = context.spec(self.group).filter(|_| self.ended().is_none() && !runner.is_restarting);
         if spec.as_ref().map(|spec| spec.node) == self.replica().map(|replica| replica.id()) {
             return Ok(());
         }
         // The node has logged the reason if it had stopped by itself.
-        let _reason = self.stop(runner, context, true);
+        let _reason = self.stop(runner, true);
         let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
         if resources.log.is_damaged(self.group) {
             // This is called again after the repair.
@@ -143,7 +145,7 @@ impl ReplicaSlot {
         }
         context.versions.register(self.group, self.known_version());
         context.learn_skips(self.group);
-        let owner = match self.start_node(runner, context, &resources, &spec) {
+        let owner = match self.start_node(runner, &resources, &spec) {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
@@ -168,10 +170,8 @@ impl ReplicaSlot {
             (Some(transport), group) => transport.attach_group(group, spec.node, node.clone()),
             (None, _) => {}
         }
-        let (state_type, versions) = (self.state_type, Arc::clone(&context.versions));
-        let (failures, read_threads) = (Arc::clone(&context.failures), Arc::clone(&context.read_threads));
-        *self.replica.write() =
-            Some(Arc::new(Replica { group: self.group, node, state_type, versions, read_threads, failures }));
+        let (state_type, context) = (self.state_type, Arc::clone(context));
+        *self.replica.write() = Some(Arc::new(Replica { group: self.group, node, state_type, context }));
         runner.node = Some(owner);
         *self.latest.lock() = self.replica().filter(|_| self.group == GroupId::MAIN);
         Ok(())
@@ -182,11 +182,7 @@ impl ReplicaSlot {
     ///
     /// # Errors
     /// If it does not start again. After a panic, or if its state hangs, it never does in this process.
-    pub(crate) fn restart<T>(
-        &self,
-        context: &ServerContext,
-        meanwhile: impl FnOnce() -> T,
-    ) -> Result<Option<T>, StopReason> {
+    pub(crate) fn restart<T>(&self, meanwhile: impl FnOnce() -> T) -> Result<Option<T>, StopReason> {
         debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
         let mut runner = self.runner.lock();
         if runner.node.is_none() {
@@ -196,7 +192,7 @@ impl ReplicaSlot {
             self.end.get_or_init(|| CallError::STOPPED);
             Err(reason)
         };
-        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, context, true) {
+        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, true) {
             // The old state may still write to its directory.
             return give_up(hung);
         }
@@ -205,7 +201,7 @@ impl ReplicaSlot {
         drop(runner);
         let result = meanwhile();
         self.runner.lock().is_restarting = false;
-        match catch_unwind(AssertUnwindSafe(|| self.reconcile(context))) {
+        match catch_unwind(AssertUnwindSafe(|| self.reconcile())) {
             Ok(Ok(())) => Ok(Some(result)),
             Ok(Err(ServerError::Node(error))) => Err(error.into()),
             Ok(Err(error)) => Err(StateError::new(error).into()),
@@ -229,34 +225,29 @@ impl ReplicaSlot {
     ///
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
-    pub(crate) fn end(
-        &self,
-        reason: CallError,
-        context: &ServerContext,
-        waits: bool,
-    ) -> Result<(), StopReason> {
+    pub(crate) fn end(&self, reason: CallError, waits: bool) -> Result<(), StopReason> {
         self.end.get_or_init(|| reason);
-        self.stop(&mut self.runner.lock(), context, waits)
+        self.stop(&mut self.runner.lock(), waits)
     }
 
-    fn stop(&self, runner: &mut Runner, context: &ServerContext, waits: bool) -> Result<(), StopReason> {
+    fn stop(&self, runner: &mut Runner, waits: bool) -> Result<(), StopReason> {
         let Some(node) = runner.node.take() else { return Ok(()) };
         // From now on, requests go to other servers.
         *self.replica.write() = None;
         // A leader transfers its leadership while it stops, so it must receive messages until the end.
         let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
-        context.transport.iter().for_each(|transport| transport.detach_group(self.group));
+        self.context.transport.iter().for_each(|transport| transport.detach_group(self.group));
         stopped
     }
 
     fn start_node(
         &self,
         runner: &Runner,
-        context: &ServerContext,
+
         resources: &NodeResources,
         spec: &ReplicaSpec,
     ) -> Result<Node<ReplicaMachine>, ServerError> {
-        let Self { group, ref name, state_type, .. } = *self;
+        let Self { group, ref name, state_type, ref context, .. } = *self;
         context.versions.require(group, spec.system.version)?;
         context.versions.activate(group, spec.system.version);
         let user = (runner.open)(context.states.place(group, spec.node));

@@ -27,11 +27,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 const SWEEP_AFTER: usize = 64;
 
 /// The readers that wait until a replica's state changes. If the replica ends, they are notified too.
+#[derive(Default)]
 pub(crate) struct Watchers {
     /// Each reader is told how much longer than usual it must wait before its next check.
     readers: Mutex<Readers>,
 }
 
+#[derive(Default)]
 struct Readers {
     waiting: Vec<Completion<Duration>>,
     /// The number of new readers until those that have stopped waiting are removed.
@@ -63,10 +65,6 @@ impl NextChange {
 }
 
 impl Watchers {
-    pub(super) fn new() -> Self {
-        Self { readers: Mutex::new(Readers { waiting: Vec::new(), until_sweep: SWEEP_AFTER }) }
-    }
-
     /// Notifies all readers that the state may have changed.
     pub(super) fn notify(&mut self) {
         let waiting = &mut self.readers.get_mut().waiting;
@@ -106,7 +104,7 @@ mod tests {
     /// For example, clients repeat their request every two seconds while nothing changes.
     #[test]
     fn readers_who_have_gone_take_little_memory() {
-        let watchers = Watchers::new();
+        let watchers = Watchers::default();
         (0..100_000).for_each(|_| drop(add(&watchers)));
         assert!(watchers.readers.lock().waiting.len() <= SWEEP_AFTER);
     }

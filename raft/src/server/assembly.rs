@@ -7,7 +7,7 @@ use slog::warn;
 use super::{Server, builder::Settings};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group},
-    cluster::{Cluster, EventLog, ReconcilerThread, RepairThread, WatchdogThreads},
+    cluster::{Cluster, EventLog, Workers},
     data_dir::DataDir,
     env::{
         self,
@@ -24,18 +24,22 @@ use crate::{
         read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
-    runtime::{Host, StopReason},
+    runtime::{Completion, Host, StopReason},
     storage::{DiskLog, OnDamage},
     transport::{
         TcpTransport,
         tcp::{Identity, TcpError},
     },
-    typed::State,
+    typed::{State, States},
     util::resource_errors::is_shortage,
 };
 
 /// The default for the maximum number of clients, if the process may open enough files.
 const CLIENTS_MAX: usize = 16_384;
+
+/// How long a server that stops waits for each thread of the watchdog, and for the thread that repairs the log.
+const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+const REPAIRS_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that belongs to a cluster, but is not running yet.
 pub(super) struct Admitted {
@@ -55,9 +59,9 @@ pub(super) struct Threads {
     cluster: Arc<Cluster>,
 
     rpc: Option<Arc<RpcServer>>,
-    reconciler: Option<ReconcilerThread>,
-    repairs: Option<RepairThread>,
-    watchdog: Option<WatchdogThreads>,
+    reconciler: Option<(Completion<()>, env::thread::JoinHandle<()>)>,
+    repairs: Workers,
+    watchdog: Workers,
 }
 
 impl Threads {
@@ -66,16 +70,18 @@ impl Threads {
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
 
-        self.watchdog.iter_mut().for_each(WatchdogThreads::stop);
-        self.reconciler.iter_mut().for_each(ReconcilerThread::begin_stop);
+        self.watchdog.stop(WATCHDOG_STOP_TIMEOUT);
+        let (running, reconciler) = self.reconciler.take().unzip();
+        drop(running);
         let stopped = self.cluster.stop_replicas();
         self.rpc.take().iter().for_each(|rpc| rpc.flush());
-        self.reconciler.iter_mut().for_each(ReconcilerThread::join);
+        // The rest of the server must stop even if the reconciler has panicked.
+        let _panicked = reconciler.map(env::thread::JoinHandle::join);
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
         self.cluster.pool.close();
         self.cluster.await_restarts();
-        self.repairs.iter_mut().for_each(RepairThread::stop);
+        self.repairs.stop(REPAIRS_STOP_TIMEOUT);
         logging::flush();
         stopped
     }
@@ -143,7 +149,7 @@ impl Admitted {
             versions: Arc::default(),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
-            states: self.directory.states(),
+            states: States::new(self.directory.shared_files(), self.directory.join("states")),
             read_threads: read_threads(),
             digests: Digests::new(self.settings.config.verify_interval),
             failures,
@@ -203,9 +209,8 @@ impl Admitted {
     ) -> Result<Arc<Replica>, ServerError> {
         loop {
             self.repair(context, pool, slot.group, repairer)?;
-            slot.reconcile(context)?;
-            let is_damaged =
-                || context.resources().is_some_and(|resources| resources.log.is_damaged(slot.group));
+            slot.reconcile()?;
+            let is_damaged = || context.log().is_some_and(|log| log.is_damaged(slot.group));
             if slot.replica().is_some() || !is_damaged() {
                 return slot.replica().ok_or(ServerError::Removed);
             }
@@ -256,18 +261,15 @@ impl Admitted {
             cluster: Arc::clone(&cluster),
             rpc,
             reconciler: None,
-            repairs: None,
-            watchdog: None,
+            repairs: Workers::default(),
+            watchdog: Workers::default(),
         };
-        threads.watchdog =
-            Some(WatchdogThreads::start(&cluster, &self.directory).map_err(ServerError::Thread)?);
+        cluster.start_watchdog(&mut threads.watchdog, &self.directory).map_err(ServerError::Thread)?;
         let seeds = self.settings.mode.addresses().to_vec();
         let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
-        threads.repairs = Some(
-            RepairThread::start(&cluster, repairer, scrubber, seeds.clone()).map_err(ServerError::Thread)?,
-        );
-        let reconciler =
-            ReconcilerThread::start(&cluster, self.directory, self.address, seeds, config.join_timeout);
+        let repairs = cluster.start_repairs(&mut threads.repairs, repairer, scrubber, seeds.clone());
+        repairs.map_err(ServerError::Thread)?;
+        let reconciler = cluster.start_reconciler(self.directory, self.address, seeds, config.join_timeout);
         threads.reconciler = Some(reconciler.map_err(ServerError::Thread)?);
         Ok(threads)
     }

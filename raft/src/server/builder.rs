@@ -1,7 +1,6 @@
 //! Configures and starts a server.
 
 use std::{
-    fmt,
     marker::PhantomData,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicU64},
@@ -121,16 +120,6 @@ impl BootstrapMode {
         match self {
             Self::Alone => &[],
             Self::Create(addresses) | Self::Join(addresses) => addresses,
-        }
-    }
-}
-
-impl fmt::Display for BootstrapMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Alone => f.write_str("it creates a new cluster without other servers"),
-            Self::Create(addresses) => write!(f, "it creates the cluster of {}", addresses.join(", ")),
-            Self::Join(members) => write!(f, "it joins the cluster of {}", members.join(", ")),
         }
     }
 }

@@ -41,7 +41,7 @@ impl Admitted {
         group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<(), ServerError> {
-        let Some(log) = context.resources().map(|resources| resources.log) else { return Ok(()) };
+        let Some(log) = context.log() else { return Ok(()) };
         let mut groups = vec![GroupId::METADATA, group];
         groups.dedup();
         groups.retain(|group| log.is_damaged(*group));

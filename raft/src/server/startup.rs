@@ -9,11 +9,10 @@ use super::{
     builder::{BootstrapMode, Settings},
 };
 use crate::{
-    cluster::{
-        EventLog,
-        startup::{Join, JoinService, Startup},
-    },
+    client::{ClusterPin, ConnectionPool},
+    cluster::{EventLog, Join, JoinService},
     data_dir::{DataDir, Stage},
+    env::sync::Mutex,
     error::ServerError,
     health::Conditions,
     metadata::{Admission, NewMember},
@@ -85,19 +84,19 @@ impl Settings {
     fn log_start(&self, directory: &DataDir, address: &str) {
         let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
         let data = self.directory.display();
-        match &directory.identity().stage {
-            Stage::Member { admission, .. } => {
-                info!(
-                    self.logger,
-                    # "start",
-                    "starting the server{at} with the data in {data}: it is {} of its cluster",
-                    admission.node()
-                );
+        let plan = match (&directory.identity().stage, &self.mode) {
+            (Stage::Member { admission, .. }, _) => {
+                let node = admission.node();
+                info!(self.logger, # "start", "starting the server{at} with the data in {data}: it is {node} of its cluster");
+                return;
             }
-            Stage::New | Stage::Bound(_) | Stage::Removed => {
-                info!(self.logger, # "start", "starting a new server{at} with its data in {data}: {}", self.mode);
+            (_, BootstrapMode::Alone) => "creates a new cluster without other servers".to_owned(),
+            (_, BootstrapMode::Create(addresses)) => {
+                format!("creates the cluster of {}", addresses.join(", "))
             }
-        }
+            (_, BootstrapMode::Join(members)) => format!("joins the cluster of {}", members.join(", ")),
+        };
+        info!(self.logger, # "start", "starting a new server{at} with its data in {data}: it {plan}");
     }
 
     /// Returns the address at which other servers reach this one. It is empty if they cannot reach it.
@@ -132,9 +131,9 @@ impl Settings {
         if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
             return wrong("a learner cannot create a cluster: name a server of an existing one with `join`");
         }
-        let service = Arc::new(JoinService::default());
+        let service = Arc::new(Mutex::new(JoinService::default()));
         let shared = Arc::clone(&service);
-        let port = self.listen_with(move |request| shared.respond(request))?;
+        let port = self.listen_with(move |request| shared.lock().respond(request))?;
         if let (Some(port), Some(listen)) = (&port, &mut self.listen)
             && listen.ends_with(":0")
         {
@@ -145,25 +144,20 @@ impl Settings {
             }
             *listen = chosen;
         }
-        let (initial, members) = match &self.mode {
-            BootstrapMode::Alone => (BTreeSet::from([address.clone()]), &[][..]),
-            BootstrapMode::Create(members) if self.is_learner => (BTreeSet::new(), &members[..]),
-            BootstrapMode::Create(addresses) => (initial_addresses(addresses, address)?, &[][..]),
-            BootstrapMode::Join(members) => (BTreeSet::new(), &members[..]),
-        };
-        // Before they create a cluster, servers listen for the nodes of an existing one for a little longer than their
-        // pause between two attempts to connect.
-        let listens_for = match initial.len() {
-            1 => Duration::ZERO,
-            _ => self.config.tcp.overrides.max_backoff.mul_f64(1.25),
-        };
         let (takes_over, is_learner) = (self.takes_over, self.is_learner);
         let own = NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().store) };
-        let startup = &Startup::new(&self.config.tcp, self.timeout, &self.logger);
-        let claimed_by = &|| port.as_ref().and_then(TcpTransport::claimed_by);
-        let (known, last_error) = (self.known_version, None);
-        Join { startup, directory, own, known, service, claimed_by, listens_for, last_error }
-            .run(&initial, members)
+        let pool = ConnectionPool::new(self.config.tcp.clone(), ClusterPin::of_server(None), Vec::new);
+        let (timeout, logger, known, port) = (self.timeout, &self.logger, self.known_version, port.as_ref());
+        let mut join = Join { pool, timeout, logger, directory, own, known, service, port, last_error: None };
+        match &self.mode {
+            BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone()]), Duration::ZERO),
+            BootstrapMode::Create(addresses) if !is_learner => {
+                // This must be longer than the pause between two attempts of a node to connect to its peers.
+                let listens_for = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
+                join.bootstrap(&initial_addresses(addresses, address)?, listens_for)
+            }
+            BootstrapMode::Create(members) | BootstrapMode::Join(members) => join.join(members),
+        }
     }
 }
 

@@ -14,9 +14,9 @@ use crate::{
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
-    metadata::{GroupChange, GroupReply, Member, MetadataCommand, MetadataReply},
+    metadata::{GroupChange, GroupReply, Member, MetadataCommand},
     protocol::{PeerRequest, Response},
-    runtime::{Outcome, Refusal, RefusalReason},
+    runtime::{Outcome, RefusalReason},
     task::block_on,
 };
 
@@ -49,11 +49,7 @@ impl Cluster {
         let placement = || self.context.metadata.read().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
         block_on(self.check_version(group, &members, NodeId(new))).map_err(AdminError::Refused)?;
-        if let MetadataReply::Groups(reply) =
-            self.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?
-        {
-            self.check_reply(reply)?;
-        }
+        self.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(why_unsettled(&placement)),
             Some(_) => refused("another operation has moved the replica elsewhere meanwhile"),
@@ -132,20 +128,15 @@ impl Cluster {
     /// Has the replica on this server transfer its leadership to `to`.
     pub(in crate::cluster) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Response {
         let Some(replica) = self.replica(group) else { return self.no_replica(group) };
-        match replica.node.transfer_leader(to).await {
-            Outcome::Applied(())
-            | Outcome::NotAccepted(Refusal {
-                reason: RefusalReason::Transfer(TransferError::AlreadyLeader),
-                ..
-            }) => Response::Done,
-            // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
-            outcome => {
-                let leader = if let Outcome::NotAccepted(refusal) = outcome { refusal.leader } else { None };
-                self.response_of(Outcome::refused(RefusalReason::RefusedByLeader, leader), |()| {
-                    Response::Done
-                })
-            }
-        }
+        let is_leader = RefusalReason::Transfer(TransferError::AlreadyLeader);
+        let leader = match replica.node.transfer_leader(to).await {
+            Outcome::NotAccepted(refusal) if refusal.reason != is_leader => refusal.leader,
+            Outcome::Applied(()) | Outcome::NotAccepted(_) => return Response::Done,
+            Outcome::Unknown(_) => None,
+        };
+        // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
+        let redirect = leader.and_then(|leader| self.context.metadata.address_of(leader));
+        Response::Refused { reason: RefusalReason::RefusedByLeader, redirect }
     }
 
     /// Transfers leadership until all healthy servers lead about the same number of named groups.

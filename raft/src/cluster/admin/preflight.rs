@@ -15,22 +15,11 @@ use crate::{
 /// How long an operation waits for a server that is not healthy, but may only be starting.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Why an operation is not safe now.
-pub(super) struct Objection {
-    reason: String,
-    /// Whether waiting does not help.
-    is_final: bool,
-}
-
-impl Objection {
-    /// Returns an objection that names what would go wrong, and the server that is the cause.
-    pub(super) fn new(consequence: &str, server: NodeId, impairment: Impairment<'_>) -> Self {
-        let remedy = if impairment == Impairment::NoAnswer { "start" } else { "repair" };
-        Self {
-            reason: format!("{consequence}: first {remedy} {server}, or remove it. {server} {impairment}"),
-            is_final: impairment.is_fault(),
-        }
-    }
+/// Returns an objection that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
+fn objection(consequence: &str, server: NodeId, impairment: Impairment<'_>) -> AdminError {
+    let remedy = if impairment == Impairment::NoAnswer { "start" } else { "repair" };
+    let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {impairment}");
+    if impairment.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
 }
 
 impl Cluster {
@@ -39,20 +28,29 @@ impl Cluster {
     pub(super) fn preflight<T>(
         &self,
         blocked_on: &BlockedOn,
-        check: impl Fn(&Voters<'_>) -> Result<T, Objection>,
+        check: impl Fn(&Voters<'_>) -> Result<T, AdminError>,
+    ) -> Result<T, AdminError> {
+        self.retry_with_grace(blocked_on, || {
+            let servers = self.collect_status(PROBE_TIMEOUT).servers;
+            check(&Voters::new(&servers).accepting_failed_groups()).map(Some)
+        })
+    }
+
+    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only after the grace period.
+    pub(super) fn retry_with_grace<T>(
+        &self,
+        blocked_on: &BlockedOn,
+        attempt: impl Fn() -> Result<Option<T>, AdminError>,
     ) -> Result<T, AdminError> {
         let begin = Instant::now();
         self.retry(OPERATION_TIMEOUT, |_| {
-            let (is_last, servers) =
-                (begin.elapsed() >= GRACE_PERIOD, self.collect_status(PROBE_TIMEOUT).servers);
-            match check(&Voters::new(&servers).accepting_failed_groups()) {
-                Ok(value) => Some(Ok(value)),
-                Err(Objection { reason, is_final }) if is_final || is_last => Some(refused(reason)),
-                Err(Objection { reason, .. }) => {
-                    blocked_on.set(reason);
-                    None
-                }
+            let is_last = begin.elapsed() >= GRACE_PERIOD;
+            match attempt() {
+                Err(AdminError::InProgress(reason)) if is_last => return Some(refused(reason)),
+                Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
+                end => return end.transpose(),
             }
+            None
         })
     }
 }
@@ -63,9 +61,9 @@ pub(super) fn check_healthy(
     server: NodeId,
     group: &str,
     consequence: &str,
-) -> Result<(), Objection> {
+) -> Result<(), AdminError> {
     let impairment = health.impairment(server, group);
-    impairment.map_or(Ok(()), |impairment| Err(Objection::new(consequence, server, impairment)))
+    impairment.map_or(Ok(()), |impairment| Err(objection(consequence, server, impairment)))
 }
 
 /// Objects to a command that takes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
@@ -75,7 +73,7 @@ pub(super) fn check_removal(
     node: NodeId,
     before: &ClusterMetadata,
     command: MetadataCommand,
-) -> Result<(), Objection> {
+) -> Result<(), AdminError> {
     let mut after = before.clone();
     let (_, changed) = after.apply(command);
     let check_majority = |what: &str, group: &str, voters: BTreeSet<u64>| {
@@ -83,7 +81,7 @@ pub(super) fn check_removal(
             |(server, impairment)| {
                 let consequence =
                     format!("without {node}, {what} would stop, because too few of the others are healthy");
-                Objection::new(&consequence, server, impairment)
+                objection(&consequence, server, impairment)
             },
         )
     };
@@ -114,7 +112,7 @@ pub(super) fn check_replacement(
     old: NodeId,
     new: NodeId,
     metadata: &ClusterMetadata,
-) -> Result<(), Objection> {
+) -> Result<(), AdminError> {
     let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old.0));
     let names = names.map(|(_, placement)| &placement.name);
     for name in names.filter(|name| health.impairment(old, name).is_none()) {

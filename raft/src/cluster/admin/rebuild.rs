@@ -125,7 +125,7 @@ impl Cluster {
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
     fn replace_state(&self, stopped: &Replica, from: NodeId) -> io::Result<()> {
-        let (group, log) = (stopped.group, self.context.resources().ok_or(io::ErrorKind::Interrupted)?.log);
+        let (group, log) = (stopped.group, self.context.log().ok_or(io::ErrorKind::Interrupted)?);
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);

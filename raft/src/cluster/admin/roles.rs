@@ -1,6 +1,6 @@
 //! Promotes learners to voters, and demotes voters to learners.
 
-use super::{preflight::check_healthy, servers::Withdrawal, why_unsettled};
+use super::{preflight::check_healthy, why_unsettled};
 use crate::{
     admin::{AdminError, BlockedOn, refused},
     cluster::Cluster,
@@ -35,9 +35,8 @@ impl Cluster {
     /// Makes a voter a learner, and waits until it has no vote in any group.
     pub(super) fn demote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
-        if self.withdraw_vote(node, Withdrawal::Demotion { generation }, blocked_on)?
-            == MetadataReply::Members(MemberReply::LastVoter)
-        {
+        let demote = |voters, down| MemberChange::Demote { node: node.0, generation, voters, down };
+        if self.withdraw_vote(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
             return refused(format!(
                 "{node} is the last voter of its cluster: promote or add another server first"
             ));

@@ -1,5 +1,7 @@
 //! Removes and replaces servers.
 
+use std::collections::BTreeSet;
+
 use super::{
     OPERATION_TIMEOUT,
     preflight::{check_removal, check_replacement},
@@ -16,13 +18,6 @@ use crate::{
     runtime::StopReason,
     task::block_on,
 };
-
-/// How a server loses its vote.
-#[derive(Clone, Copy)]
-pub(super) enum Withdrawal {
-    Removal,
-    Demotion { generation: u64 },
-}
 
 impl Cluster {
     /// Describes what a server that is joining or being promoted waits for.
@@ -84,7 +79,8 @@ impl Cluster {
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        match self.withdraw_vote(node, Withdrawal::Removal, blocked_on)? {
+        let dismiss = |voters, down| MemberChange::Dismiss { node: node.0, voters, down };
+        match self.withdraw_vote(node, dismiss, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
                     "{node} is the last member of its cluster that votes: to end the cluster, stop it"
@@ -109,11 +105,11 @@ impl Cluster {
     }
 
     /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
-    /// checked again.
+    /// checked again. `change` gets the voters, and those of them that are down.
     pub(super) fn withdraw_vote(
         &self,
         node: NodeId,
-        how: Withdrawal,
+        change: impl Fn(BTreeSet<u64>, BTreeSet<u64>) -> MemberChange,
         blocked_on: &BlockedOn,
     ) -> Result<MetadataReply, AdminError> {
         let is_leaving = |members: &MemberTable| {
@@ -131,12 +127,7 @@ impl Cluster {
                 .copied()
                 .filter(|voter| health.impairment(NodeId(*voter), MAIN_NAME).is_some())
                 .collect();
-            let command = MetadataCommand::Members(match how {
-                Withdrawal::Removal => MemberChange::Dismiss { node: node.0, voters, down },
-                Withdrawal::Demotion { generation } => {
-                    MemberChange::Demote { node: node.0, generation, voters, down }
-                }
-            });
+            let command = MetadataCommand::Members(change(voters, down));
             if is_needed {
                 check_removal(health, node, &metadata, command.clone())?;
             }

@@ -1,15 +1,14 @@
 //! Skips a command at which the replicas of a group have failed. [`failure`](crate::replica::failure) explains the protocol, and
 //! why it is safe.
 
-use std::{cmp::Ordering, time::Duration};
+use std::cmp::Ordering;
 
-use super::OPERATION_TIMEOUT;
+use super::preflight::GRACE_PERIOD;
 use crate::{
     admin::{AdminError, BlockedOn, refused},
     client::value_in,
     cluster::{Cluster, PROBE_TIMEOUT},
     consensus::NodeId,
-    env::Instant,
     group::{GroupId, server_of},
     metadata::{GroupChange, MetadataCommand, Placement, Skip},
     protocol::{PeerRequest, Response},
@@ -17,44 +16,26 @@ use crate::{
     task::{block_on, join_all},
 };
 
-/// A skip fails if a replica does not answer, or does not catch up, for this time. It may have been starting.
-const PROMISE_TIMEOUT: Duration = Duration::from_secs(5);
-
 impl Cluster {
-    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it.
+    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it. The skip fails
+    /// if a replica does not answer, or does not catch up, within the grace period. It may have been starting.
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        let begin = Instant::now();
-        let attempt = || {
+        self.retry_with_grace(blocked_on, || {
             let placement = self.context.metadata.read().groups.group(group).cloned();
             let Some(placement) = placement else { return refused("the group was removed") };
             if placement.skipped.contains(&index) {
-                return Ok(true);
+                return Ok(Some(()));
             }
-            let is_last = begin.elapsed() >= PROMISE_TIMEOUT;
+
             // Ask first without a promise, so that a skip that is not possible holds no replica back.
-            let promised = self.ask_replicas(group, &placement, index, None);
-            match promised
-                .and_then(|_| self.ask_replicas(group, &placement, index, Some(placement.skip_round)))
-            {
-                Ok(left) => {
-                    let (round, generation) = (placement.skip_round, placement.generation);
-                    self.commit_one(MetadataCommand::Groups(GroupChange::Skip(Skip {
-                        group,
-                        index,
-                        round,
-                        generation,
-                        left,
-                    })))?;
-                }
-                Err(AdminError::InProgress(reason)) if is_last => return refused(reason),
-                Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
-                Err(error) => return Err(error),
-            }
-            Ok(false)
-        };
-        self.retry(OPERATION_TIMEOUT, |_| attempt().map(|is_done| is_done.then_some(())).transpose())?;
+            self.ask_replicas(group, &placement, index, None)?;
+            let (round, generation) = (placement.skip_round, placement.generation);
+            let left = self.ask_replicas(group, &placement, index, Some(round))?;
+            let skip = GroupChange::Skip(Skip { group, index, round, generation, left });
+            self.commit_one(MetadataCommand::Groups(skip)).map(|_| None)
+        })?;
         // The command is skipped even if this server cannot restart its replica.
-        let _is_running = self.retry(PROMISE_TIMEOUT, |_| {
+        let _is_running = self.retry(GRACE_PERIOD, |_| {
             self.context.failures.of(group).is_none_or(|failure| failure.index != index).then_some(Ok(()))
         });
         Ok(())
@@ -125,7 +106,7 @@ impl Cluster {
                 "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
             ));
         }
-        let log = self.context.resources().and_then(|resources| resources.log.summary(group).ok()?);
+        let log = self.context.log().and_then(|log| log.summary(group).ok()?);
         if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
             return Response::of(&Vec::<NodeId>::new());
         }

@@ -19,9 +19,21 @@ use crate::{
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 impl Reconciler {
+    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
     pub(super) async fn restart_released(&self) {
+        let (cluster, failures) = (&self.cluster, &self.cluster.context.failures);
         loop {
-            restart_released(&self.cluster);
+            for (group, failure) in failures.halted() {
+                cluster.context.learn_skips(group);
+                let is_released = match failures.skips.is_skipped(group, failure.index) {
+                    Some(true) => failure.method == Method::Apply,
+                    Some(false) => failure.cause == FailureCause::Promise,
+                    None => false,
+                };
+                if is_released {
+                    cluster.restart_replica(group, || {});
+                }
+            }
             tick().await;
         }
     }
@@ -34,22 +46,6 @@ impl Reconciler {
                 pause(pauses.next()).await;
             }
             tick().await;
-        }
-    }
-}
-
-/// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
-fn restart_released(cluster: &Cluster) {
-    let failures = &cluster.context.failures;
-    for (group, failure) in failures.halted() {
-        cluster.context.learn_skips(group);
-        let is_released = match failures.skips.is_skipped(group, failure.index) {
-            Some(true) => failure.method == Method::Apply,
-            Some(false) => failure.cause == FailureCause::Promise,
-            None => false,
-        };
-        if is_released {
-            cluster.restart_replica(group, || {});
         }
     }
 }

@@ -59,44 +59,24 @@ const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration
 /// The shortest and the longest pause before the other servers are asked again which versions they support.
 const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
-/// The thread of a reconciler.
-pub(crate) struct ReconcilerThread {
-    /// The thread ends when this is dropped.
-    stop: Option<Completion<()>>,
-    thread: Option<thread::JoinHandle<()>>,
-}
-
-impl ReconcilerThread {
+impl Cluster {
     /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends. `seeds` are
     /// the addresses of servers that the program has given.
-    pub(crate) fn start(
-        cluster: &Arc<Cluster>,
+    ///
+    /// The thread ends when the returned completion is dropped.
+    pub(crate) fn start_reconciler(
+        self: &Arc<Self>,
         directory: DataDir,
         address: String,
         seeds: Vec<String>,
         join_timeout: Duration,
-    ) -> io::Result<Self> {
+    ) -> io::Result<(Completion<()>, thread::JoinHandle<()>)> {
         let (stop, stopped) = Completion::ticket();
-        let logger = cluster.context.logger.new(o!("node" => cluster.context.server.to_string()));
-        let conditions = cluster.context.conditions.with_logger(logger);
-        let reconciler = Reconciler { cluster: Arc::clone(cluster), address, conditions };
-        Ok(Self {
-            stop: Some(stop),
-            thread: Some(thread::spawn("quorate-reconciler", move || {
-                reconciler.run(directory, &seeds, join_timeout, stopped);
-            })?),
-        })
-    }
-
-    /// Tells the thread to end.
-    pub(crate) fn begin_stop(&mut self) {
-        self.stop = None;
-    }
-
-    /// Waits until the thread has ended. The rest of the server must stop even if it has panicked.
-    pub(crate) fn join(&mut self) {
-        self.begin_stop();
-        let _panicked = self.thread.take().map(thread::JoinHandle::join);
+        let logger = self.context.logger.new(o!("node" => self.context.server.to_string()));
+        let conditions = self.context.conditions.with_logger(logger);
+        let reconciler = Reconciler { cluster: Arc::clone(self), address, conditions };
+        let run = move || reconciler.run(directory, &seeds, join_timeout, stopped);
+        Ok((stop, thread::spawn("quorate-reconciler", run)?))
     }
 }
 

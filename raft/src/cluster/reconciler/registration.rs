@@ -8,14 +8,13 @@ use slog::info;
 use super::{Reconciler, pause, tick, when};
 use crate::{
     cluster::RESPONSE_TIMEOUT,
-    consensus::NodeId,
     data_dir::{DataDir, Stage},
     health::{Kind, event},
     metadata::{Admission, Member, MemberState, NewMember},
     protocol::Response,
     runtime::StopReason,
     task::timeout,
-    util::backoff::Backoff,
+    util::{backoff::Backoff, list},
 };
 
 /// The shortest and the longest pause before a server registers itself again. The pause is not shortened after a success,
@@ -73,9 +72,8 @@ impl Reconciler {
         };
         let main = when(ready).await;
         let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
-        let others: Vec<_> = others.map(NodeId::to_string).collect();
-        let together =
-            if others.is_empty() { String::new() } else { format!(", together with {}", others.join(", ")) };
+        let others = list(others);
+        let together = if others.is_empty() { others } else { format!(", together with {others}") };
         info!(self.conditions.logger(), "ready for commands and reads{together}");
     }
 

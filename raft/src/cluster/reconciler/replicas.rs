@@ -15,7 +15,7 @@ impl Reconciler {
         // An outdated table may lack a replica that was moved to this server.
         when(|| context.metadata.is_current().then_some(())).await;
         // Groups may have been removed while this server was down.
-        let stored = context.resources().and_then(|resources| resources.log.groups().ok());
+        let stored = context.log().and_then(|log| log.groups().ok());
         let (mut due, mut has_removed) = (BTreeSet::from_iter(stored.unwrap_or_default()), true);
         loop {
             due.extend(context.metadata.take_changed());

@@ -14,10 +14,10 @@ use std::{
 };
 
 pub(crate) use self::{peers::RemotePeers, source::RepairSource};
-use super::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
+use super::{Cluster, PROBE_TIMEOUT, Workers};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
-    env::{Instant, thread},
+    env::Instant,
     group::GroupId,
     health::Kind,
     protocol::{Batch, GroupRequest},
@@ -26,7 +26,6 @@ use crate::{
     sessions::SessionCommand,
     storage::DiskLog,
     task::{block_on, timeout},
-    util::latch::{Ended, LatchGuard},
 };
 
 /// The time between two steps of the scrubber, after which the thread also looks for new damage.
@@ -41,13 +40,7 @@ const GROUPS_PER_ROUND: usize = 256;
 /// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The thread that repairs the log of a running server.
-pub(crate) struct RepairThread {
-    /// The thread ends when this is dropped.
-    running: Option<LatchGuard>,
-    end: Ended,
-}
-
+/// What the thread that repairs the log of a running server remembers.
 struct Repairs {
     cluster: Arc<Cluster>,
     repairer: Repairer,
@@ -60,34 +53,23 @@ struct Repairs {
     next_round: Instant,
 }
 
-impl RepairThread {
-    pub(crate) fn start(
-        cluster: &Arc<Cluster>,
+impl Cluster {
+    /// Starts the thread that scrubs and repairs the log. Close the connections before you stop it.
+    pub(crate) fn start_repairs(
+        self: &Arc<Self>,
+        threads: &mut Workers,
         repairer: Repairer,
         mut scrubber: Scrubber,
         seeds: Vec<String>,
-    ) -> io::Result<Self> {
-        let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
-        let (cluster, damaged, snapshotting) = (Arc::clone(cluster), BTreeMap::new(), BTreeSet::new());
+    ) -> io::Result<()> {
+        let (cluster, damaged, snapshotting) = (Arc::clone(self), BTreeMap::new(), BTreeSet::new());
         let mut repairs =
             Repairs { cluster, repairer, seeds, damaged, snapshotting, next_round: Instant::now() };
-        thread::spawn("quorate-repair", move || {
-            let mut pause = Duration::ZERO;
-            while !stopped.wait(pause)
-                && let Some(log) = repairs.cluster.context.resources().map(|resources| resources.log)
-            {
-                repairs.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
-                pause = if repairs.run(&log) { Duration::ZERO } else { INTERVAL };
-            }
-            drop((repairs, alive));
-        })?;
-        Ok(Self { running: Some(running), end })
-    }
-
-    /// Waits until the thread has ended, unless it hangs with the disk. The connections must be closed first.
-    pub(crate) fn stop(&mut self) {
-        self.running = None;
-        self.end.wait(RESPONSE_TIMEOUT);
+        threads.repeat("quorate-repair", Duration::ZERO, move || {
+            let Some(log) = repairs.cluster.context.log() else { return INTERVAL };
+            repairs.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
+            if repairs.run(&log) { Duration::ZERO } else { INTERVAL }
+        })
     }
 }
 

@@ -60,7 +60,7 @@ impl<'a> RemotePeers<'a> {
 
 impl Peers for RemotePeers<'_> {
     fn initial_members(&self, group: GroupId) -> Option<Membership> {
-        self.context.initial_members_of(group)
+        self.context.spec(group).map(|spec| spec.initial_members)
     }
 
     fn is_lost(&self, server: NodeId) -> bool {

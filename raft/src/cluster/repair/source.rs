@@ -29,7 +29,7 @@ pub(crate) struct RepairSource {
 
 impl RepairSource {
     fn log(&self) -> io::Result<DiskLog> {
-        Ok(self.context.resources().ok_or_else(|| io::Error::other("it is stopping"))?.log)
+        self.context.log().ok_or_else(|| io::Error::other("it is stopping"))
     }
 
     pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<Response, StorageError> {

@@ -28,9 +28,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    error::{ServerError, list},
+    error::ServerError,
     metadata::{InitialMember, InitialMembers},
     protocol::BootstrapState,
+    util::list,
 };
 
 /// The next step of a server.
@@ -56,6 +57,7 @@ enum Conflict {
 }
 
 /// The bootstrap of a cluster from the perspective of one server.
+#[derive(Default)]
 pub(super) struct Bootstrap {
     own: InitialMember,
     addresses: BTreeSet<String>,
@@ -95,20 +97,7 @@ impl Bootstrap {
             )));
         }
         let willing = BTreeMap::from([(own.address.clone(), own.clone())]);
-        let (bound_too, against, given_up_too) = Default::default();
-        Ok(Self {
-            own,
-            addresses,
-            willing,
-            offered: None,
-            bound,
-            bound_too,
-            against,
-            given_up_on: None,
-            given_up_too,
-            is_created: false,
-            foreign: None,
-        })
+        Ok(Self { own, addresses, willing, bound, ..Self::default() })
     }
 
     /// Returns the state that this server tells the others.

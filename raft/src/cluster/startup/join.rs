@@ -2,18 +2,22 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{
-    PAUSE, Startup, Wait,
-    bootstrap::{Bootstrap, Step},
-};
+use slog::Logger;
+
+use super::bootstrap::{Bootstrap, Step};
 use crate::{
-    client::{RpcError, value_in},
+    client::{ConnectionPool, RpcError, value_in},
+    cluster::{PAUSE, RESPONSE_TIMEOUT},
     data_dir::{DataDir, Stage},
-    env::{self, sync::Mutex, thread},
-    error::{ServerError, list},
+    env::{self, Instant, sync::Mutex, thread},
+    error::ServerError,
     group::GroupId,
+    health::{Conditions, Kind, raise},
     metadata::{Admission, InitialMember, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
+    task::block_on,
+    transport::TcpTransport,
+    util::{backoff::Backoff, list},
 };
 
 /// The maximum number of states of other servers that are queued until this server processes them.
@@ -34,12 +38,6 @@ pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
 /// Responds to other servers while this one does not belong to a cluster yet.
 #[derive(Default)]
 pub(crate) struct JoinService {
-    inbox: Mutex<Inbox>,
-}
-
-/// The state of this server, and the messages of others.
-#[derive(Default)]
-struct Inbox {
     /// `None` until it is known whether this server creates a cluster or joins one.
     state: Option<BootstrapState>,
     /// The address, the state and the time of the clock of other servers.
@@ -47,52 +45,59 @@ struct Inbox {
 }
 
 impl JoinService {
-    pub(crate) fn respond(&self, request: Request) -> Response {
+    pub(crate) fn respond(&mut self, request: Request) -> Response {
         let Request::Peer(PeerRequest::Bootstrap { from, state, clock_ms }) = request else {
             return Response::NoMember;
         };
-        let mut inbox = self.inbox.lock();
         // If the queue is full, drop the state. The other server will send it again.
-        if inbox.received.len() < RECEIVED_MAX {
-            inbox.received.push((from, state, clock_ms));
+        if self.received.len() < RECEIVED_MAX {
+            self.received.push((from, state, clock_ms));
         }
         let respond = |state| Response::of(&(state, env::unix_millis()));
-        inbox.state.clone().map_or(Response::NoMember, respond)
+        self.state.clone().map_or(Response::NoMember, respond)
     }
 }
 
 /// A new server that is creating or joining a cluster.
 pub(crate) struct Join<'a> {
-    pub(crate) startup: &'a Startup,
+    pub(crate) pool: Arc<ConnectionPool>,
+    /// How long the server waits for the others. `None` means that there is no limit.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) logger: &'a Logger,
     pub(crate) directory: &'a mut DataDir,
     /// This server, as it asks to be registered if it joins.
     pub(crate) own: NewMember,
     /// The latest version of the state that the program supports.
     pub(crate) known: u32,
-    pub(crate) service: Arc<JoinService>,
-    /// Returns the id of the cluster whose node has tried to connect to this server as one of its members, if there is
-    /// one.
-    pub(crate) claimed_by: &'a dyn Fn() -> Option<u64>,
-    /// How long a server waits for such connections before it creates a cluster. This must be longer than the pause
-    /// between two attempts of a node to connect to its peers.
-    pub(crate) listens_for: Duration,
+    pub(crate) service: Arc<Mutex<JoinService>>,
+    /// Where this server listens meanwhile.
+    pub(crate) port: Option<&'a TcpTransport>,
     /// Why one of the others could not be asked since the last pause.
     pub(crate) last_error: Option<String>,
 }
 
-impl Join<'_> {
-    /// Makes the server a member of a cluster. Creates a cluster with the servers at the addresses `initial`. If there are
-    /// none, joins the cluster of `members`.
-    pub(crate) fn run(
-        &mut self,
-        initial: &BTreeSet<String>,
-        members: &[String],
-    ) -> Result<Admission, ServerError> {
-        if initial.is_empty() { self.join(members) } else { self.bootstrap(initial) }
-    }
+/// One wait for the other servers, in which they are asked again and again.
+struct Wait {
+    since: Instant,
+    pauses: Backoff,
+    /// The server has no registry yet.
+    conditions: Conditions,
+}
 
-    /// Creates a cluster with the servers at `addresses`, which include this one.
-    fn bootstrap(&mut self, addresses: &BTreeSet<String>) -> Result<Admission, ServerError> {
+impl Drop for Join<'_> {
+    fn drop(&mut self) {
+        self.pool.close();
+    }
+}
+
+impl Join<'_> {
+    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it first `listens_for`
+    /// connections from the nodes of an existing cluster.
+    pub(crate) fn bootstrap(
+        &mut self,
+        addresses: &BTreeSet<String>,
+        listens_for: Duration,
+    ) -> Result<Admission, ServerError> {
         let identity = self.directory.identity().clone();
         let bound = match identity.stage {
             Stage::Bound(members) => Some(members),
@@ -104,9 +109,9 @@ impl Join<'_> {
             created_ms: identity.created_ms,
         };
         let mut bootstrap = Bootstrap::new(own, addresses.clone(), bound)?;
-        let mut wait = self.startup.begin_wait();
+        let mut wait = self.begin_wait();
         loop {
-            self.service.inbox.lock().state = Some(bootstrap.state());
+            self.service.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
                 Step::Begin(members) => return Ok(Admission::of_initial_member(members, identity.store)),
                 Step::Join(_) if self.own.takes_over => {
@@ -118,7 +123,7 @@ impl Join<'_> {
                          it was a member, and its data are lost, add `take_over`, so that it replaces its old self under a new id"
                     )));
                 }
-                Step::Bind(members) if wait.since.elapsed() >= self.listens_for => {
+                Step::Bind(members) if addresses.len() == 1 || wait.since.elapsed() >= listens_for => {
                     self.directory.set_stage(Stage::Bound(members.clone()))?;
                     bootstrap.bind(members);
                     wait.pauses.reset();
@@ -133,12 +138,9 @@ impl Join<'_> {
                     }
                     if bootstrap.step() == Step::Ask {
                         let absent = list(bootstrap.pending());
-                        self.pause(
-                            &mut wait,
-                            &format!(
-                                "{absent} to create the cluster: start these servers with the same list"
-                            ),
-                        )?;
+                        let what =
+                            format!("{absent} to create the cluster: start these servers with the same list");
+                        self.pause(&mut wait, &what)?;
                     }
                 }
             }
@@ -157,7 +159,7 @@ impl Join<'_> {
                 received.push((address.clone(), state, clock_ms));
             }
         }
-        received.append(&mut self.service.inbox.lock().received);
+        received.append(&mut self.service.lock().received);
         for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
             if let Err(apart) = check_clocks(clock_ms) {
                 return Err(ServerError::Refused(format!(
@@ -173,7 +175,8 @@ impl Join<'_> {
     /// lost its data, and must not create a second cluster beside the old one. The list of initial members does not
     /// prevent that, because it may contain none of the remaining members.
     fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), ServerError> {
-        match (self.claimed_by)().filter(|_| !matches!(bootstrap.step(), Step::Join(_))) {
+        let claimed_by = self.port.and_then(TcpTransport::claimed_by);
+        match claimed_by.filter(|_| !matches!(bootstrap.step(), Step::Join(_))) {
             // If it is the cluster that is being created, its other servers have already started.
             Some(cluster) if bootstrap.bound_cluster() != Some(cluster) => {
                 Err(ServerError::Refused(format!(
@@ -187,9 +190,9 @@ impl Join<'_> {
     }
 
     /// Joins the cluster to which the servers at `members` belong.
-    fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
-        self.service.inbox.lock().state = Some(BootstrapState::Joining);
-        let mut wait = self.startup.begin_wait();
+    pub(crate) fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
+        self.service.lock().state = Some(BootstrapState::Joining);
+        let mut wait = self.begin_wait();
         let what = format!(
             "a server of the cluster to let this one join: check that a majority of its servers is running, and that \
             this server can reach {}",
@@ -222,9 +225,22 @@ impl Join<'_> {
         }
     }
 
-    fn pause(&mut self, wait: &mut Wait<'_>, what: &str) -> Result<(), ServerError> {
+    fn begin_wait(&self) -> Wait {
+        let pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        Wait { since: Instant::now(), pauses, conditions: Conditions::new(self.logger.clone()) }
+    }
+
+    /// Pauses before the next attempt. `what` tells an operator what this server is waiting for.
+    fn pause(&mut self, wait: &mut Wait, what: &str) -> Result<(), ServerError> {
         let error = self.last_error.take().map(|error| format!(" ({error})")).unwrap_or_default();
-        wait.pause(&format!("{what}{error}"))
+        if self.timeout.is_some_and(|timeout| wait.since.elapsed() >= timeout) {
+            return Err(ServerError::TimedOut(format!(
+                "the server did not start in time: it has waited for {what}{error}"
+            )));
+        }
+        raise!(wait.conditions, Kind::WaitingForServers, "still waiting for {what}{error}");
+        thread::sleep(wait.pauses.next());
+        Ok(())
     }
 
     /// Returns the response of the server at `address`, if there is one.
@@ -232,7 +248,7 @@ impl Join<'_> {
     /// # Errors
     /// [`ServerError`] if communication is not possible until an operator changes the configuration.
     fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, ServerError> {
-        match self.startup.call(address, request) {
+        match block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT)) {
             Ok(response) => Ok(Some(response)),
             Err(RpcError::Unreachable(error)) if error.will_last() => {
                 Err(ServerError::Refused(format!("cannot communicate with {address}: {error}")))

@@ -1,12 +1,7 @@
 //! Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
 //! would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{Check, progress::StallTimer};
 use crate::{
@@ -36,7 +31,6 @@ pub(in crate::cluster) struct DiskStatus {
 }
 
 pub(super) struct DiskProbe {
-    cluster: Weak<Cluster>,
     files: Arc<dyn FileSystem>,
     identity: PathBuf,
     /// The directories in which the server creates files.
@@ -47,24 +41,18 @@ pub(super) struct DiskProbe {
 }
 
 impl DiskProbe {
-    pub(super) fn new(cluster: &Arc<Cluster>, directory: &DataDir) -> Self {
+    pub(super) fn new(cluster: &Cluster, directory: &DataDir) -> Self {
         measure(cluster);
         let (files, identity) = (directory.shared_files(), directory.join("identity"));
-        Self {
-            cluster: Arc::downgrade(cluster),
-            files,
-            identity,
-            directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),
-            scratch: directory.scratch_file().ok(),
-            count: 0,
-        }
+        let directories = ["", "log", "arriving", "states"].map(|name| directory.join(name));
+        Self { files, identity, directories, scratch: directory.scratch_file().ok(), count: 0 }
     }
 
-    pub(super) fn run(&mut self) {
-        let Some(cluster) = self.cluster.upgrade() else { return };
+    /// Makes one probe. Returns the pause before the next one.
+    pub(super) fn run(&mut self, cluster: &Cluster) -> Duration {
         self.count += 1;
         cluster.disk.lock().running = Some(self.count);
-        let error = match self.check_log(&cluster) {
+        let error = match self.check_log(cluster) {
             Ok(()) => self.write().err().map(|error| error.to_string()).or_else(|| self.find_unwritable()),
             Err(error) => {
                 let text = error.to_string();
@@ -75,20 +63,19 @@ impl DiskProbe {
             }
         };
         if self.count.is_multiple_of(PROBES_TO_MEASURE) {
-            measure(&cluster);
+            measure(cluster);
         }
         let mut status = cluster.disk.lock();
         (status.running, status.error) = (None, error);
+        INTERVAL
     }
 
     /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
     fn check_log(&self, cluster: &Cluster) -> Result<(), StorageError> {
-        let Some(resources) = cluster.context.resources() else { return Ok(()) };
-        resources.log.check()?;
+        let Some(log) = cluster.context.log() else { return Ok(()) };
+        log.check()?;
         match self.files.open(&self.identity, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(resources.log.fail_without(&self.identity))
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(log.fail_without(&self.identity)),
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -113,7 +100,7 @@ impl DiskProbe {
 }
 
 fn measure(cluster: &Cluster) {
-    if let Some(room) = cluster.context.resources().and_then(|resources| resources.log.room()) {
+    if let Some(room) = cluster.context.log().and_then(|log| log.room()) {
         cluster.disk.lock().room = room;
     }
 }

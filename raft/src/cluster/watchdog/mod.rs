@@ -27,16 +27,15 @@ use self::{
     progress::{CheckTime, StallTimer},
     replica::ReplicaMonitor,
 };
-use super::{Cluster, verification};
+use super::{Cluster, Workers, verification};
 use crate::{
     consensus::NodeId,
     data_dir::DataDir,
-    env::{Instant, thread},
+    env::Instant,
     group::{GroupId, MAIN_NAME},
     health::{Conditions, Kind, event},
     metadata::MemberState,
     replica::GroupConfig,
-    util::latch::{Ended, LatchGuard},
 };
 
 /// The time between two checks.
@@ -45,9 +44,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Work counts as stalled after this many election timeouts without progress, but not before [`STALL_TIME_MIN`].
 const STALL_TIMEOUTS: u32 = 5;
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
-
-/// How long a server that stops waits for the threads of the watchdog. One of them may hang with the disk.
-const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The kinds of conditions that a check computes.
 const KINDS: &[Kind] = &[
@@ -91,54 +87,6 @@ struct Check<'a> {
     behind: BTreeMap<NodeId, Vec<GroupId>>,
 }
 
-/// The threads of a watchdog. They end when this is dropped.
-pub(crate) struct WatchdogThreads {
-    running: Vec<LatchGuard>,
-    ends: Vec<Ended>,
-}
-
-impl WatchdogThreads {
-    pub(crate) fn start(cluster: &Arc<Cluster>, directory: &DataDir) -> io::Result<Self> {
-        let mut threads = Self { running: Vec::new(), ends: Vec::new() };
-        let mut probe = DiskProbe::new(cluster, directory);
-        threads.repeat("quorate-disk-probe", disk::INTERVAL, move || probe.run())?;
-        let cluster = Arc::downgrade(cluster);
-        threads.repeat("quorate-watchdog", INTERVAL, move || {
-            if let Some(cluster) = cluster.upgrade() {
-                cluster.check_progress();
-                cluster.refresh_status();
-            }
-        })?;
-        Ok(threads)
-    }
-
-    fn repeat(
-        &mut self,
-        name: &str,
-        interval: Duration,
-        mut step: impl FnMut() + Send + 'static,
-    ) -> io::Result<()> {
-        let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
-        thread::spawn(name, move || {
-            while !stopped.wait(interval) {
-                step();
-            }
-            drop((step, alive));
-        })?;
-        self.running.push(running);
-        self.ends.push(end);
-        Ok(())
-    }
-
-    /// Ends the threads, and waits for them, because the probe keeps the log open while it runs.
-    pub(crate) fn stop(&mut self) {
-        self.running.clear();
-        for end in self.ends.drain(..) {
-            end.wait(STOP_TIMEOUT);
-        }
-    }
-}
-
 impl Watchdog {
     pub(super) fn new(config: &GroupConfig) -> Self {
         let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
@@ -162,6 +110,22 @@ impl Watchdog {
 }
 
 impl Cluster {
+    /// Starts the threads of the watchdog.
+    pub(crate) fn start_watchdog(
+        self: &Arc<Self>,
+        threads: &mut Workers,
+        directory: &DataDir,
+    ) -> io::Result<()> {
+        let (mut probe, cluster) = (DiskProbe::new(self, directory), Arc::clone(self));
+        threads.repeat("quorate-disk-probe", disk::INTERVAL, move || probe.run(&cluster))?;
+        let cluster = Arc::clone(self);
+        threads.repeat("quorate-watchdog", INTERVAL, move || {
+            cluster.check_progress();
+            cluster.refresh_status();
+            INTERVAL
+        })
+    }
+
     /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
     pub(super) fn check_progress(&self) -> Impaired {
         let watchdog = &mut *self.watchdog.lock();

@@ -29,7 +29,7 @@ impl StallTimer {
 ///
 /// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a millisecond, and
 /// one may never arrive.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct LagTimer {
     /// An index to reach, and when it was the latest one.
     target: u64,

@@ -131,28 +131,18 @@ impl Check<'_> {
         monitor: &mut ReplicaMonitor,
     ) -> bool {
         let core = &status.core;
-        if std::mem::replace(&mut monitor.term, core.hard_state.term) != monitor.term
-            || core.role != StateRole::Leader
-        {
-            monitor.followers = Vec::new();
-        }
-        monitor.followers.retain(|(node, _)| core.membership.contains(*node));
+        let is_same_term = std::mem::replace(&mut monitor.term, core.hard_state.term) == monitor.term;
+        let mut before = std::mem::take(&mut monitor.followers);
+        before.retain(|_| is_same_term && core.role == StateRole::Leader);
         let mut all_keep_up = true;
         for (node, progress) in core.progress.iter().filter(|(node, _)| *node != core.id) {
             // A new member may take long to get the state. It says so itself, and has no vote yet.
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
                 continue;
             }
-            let position =
-                monitor.followers.iter().position(|(known, _)| known == node).unwrap_or_else(|| {
-                    monitor.followers.push((*node, LagTimer::default()));
-                    monitor.followers.len() - 1
-                });
-            let is_late = monitor.followers[position].1.observe(
-                progress.matched.0,
-                core.hard_state.commit.0,
-                self.time,
-            );
+            let mut timer = before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
+            let is_late = timer.observe(progress.matched.0, core.hard_state.commit.0, self.time);
+            monitor.followers.push((*node, timer));
             // Advice about its disk would mislead if a follower is down.
             let is_silent = status.silent_members.contains(node);
 

@@ -8,6 +8,7 @@ use super::{Skip, replicas_for};
 use crate::{
     consensus::{Membership, NodeId},
     group::{MAIN_NAME, describe_group, replica_on, server_of},
+    util::list,
 };
 
 /// A group in the placement table.
@@ -106,9 +107,7 @@ impl Placement {
 
     /// Tells an operator what the group needs to get its desired members.
     pub(crate) fn describe_move(&self) -> String {
-        let names = |nodes: &[NodeId]| {
-            nodes.iter().map(|node| server_of(*node).to_string()).collect::<Vec<_>>().join(", ")
-        };
+        let names = |nodes: &[NodeId]| list(nodes.iter().copied().map(server_of));
         let from =
             if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
         format!(
