@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, PROBE_TIMEOUT};
+use super::{Cluster, PROBE_TIMEOUT, reconciler::desired_members};
 use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
@@ -48,7 +48,8 @@ impl Cluster {
         for group in groups {
             // This includes servers that are joining, because they have already checked whether their programs are new
             // enough.
-            for node in self.desired_members(group).iter().flat_map(|desired| desired.all()) {
+            let desired = desired_members(&self.context.metadata.read(), group).unwrap_or_default();
+            for node in desired.all() {
                 servers.entry(server_of(node)).or_default().push(group);
             }
         }

@@ -265,12 +265,11 @@ impl PlacementTable {
             (true, false) if !servers.contains(&new) => return GroupReply::NoServer(new),
             (true, false) => {}
         }
-        if let Some(mut placement) = self.take(group) {
+        let (reply, _) = self.change(group, |placement| {
             placement.remove_voters(|server| server == old);
             placement.add_voter(new);
-            self.put(group, placement);
-        }
-        GroupReply::Done
+        });
+        reply
     }
 
     /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are not

@@ -90,9 +90,3 @@ pub(crate) struct VersionSupport {
     /// The version that its program must support.
     pub(crate) needed: u32,
 }
-
-impl Default for VersionSupport {
-    fn default() -> Self {
-        Self { known: 1, needed: 1 }
-    }
-}

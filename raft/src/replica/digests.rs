@@ -85,9 +85,7 @@ impl Digests {
 
     /// Records that the state of a replica has changed.
     pub(super) fn on_changed(&self, group: GroupId) {
-        if let Some(interval) = self.interval.filter(|_| group != GroupId::METADATA) {
-            self.state.lock().due.entry(group).or_insert_with(|| self.after(interval));
-        }
+        self.schedule(group, 1);
     }
 
     /// Records that a replica has got a new state, which its earlier digests do not describe.
@@ -98,12 +96,14 @@ impl Digests {
 
     /// Has a group compared again after a while, even if it does not change.
     pub(crate) fn repeat_later(&self, group: GroupId) {
-        if let Some(interval) = self.interval {
-            self.state
-                .lock()
-                .due
-                .entry(group)
-                .or_insert(self.after(interval.saturating_mul(REPEAT_INTERVALS)));
+        self.schedule(group, REPEAT_INTERVALS);
+    }
+
+    /// Makes a group due after this many intervals, unless it has a time already.
+    fn schedule(&self, group: GroupId, intervals: u32) {
+        if let Some(interval) = self.interval.filter(|_| group != GroupId::METADATA) {
+            let due = || self.after(interval.saturating_mul(intervals));
+            self.state.lock().due.entry(group).or_insert_with(due);
         }
     }
 

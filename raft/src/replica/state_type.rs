@@ -46,7 +46,7 @@ impl StateType {
             id: TypeId::of::<S>(),
             name: type_name::<S>(),
             version: S::VERSION,
-            introduced_in: introduced_in::<S>,
+            introduced_in: |command| typed::decode(command).map_or(1, |command| S::introduced_in(&command)),
             query: query::<S>,
             encode: encode::<S>,
             digest: |view| view.downcast_ref().map_or(Ok(None), S::digest),
@@ -74,10 +74,6 @@ impl StateType {
 pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
     let command = SessionCommand::decode(command).ok()?;
     command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None))).cloned()
-}
-
-fn introduced_in<S: State>(command: &[u8]) -> u32 {
-    typed::decode(command).map_or(1, |command| S::introduced_in(&command))
 }
 
 fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadResult {

@@ -19,15 +19,12 @@ struct Version {
     active: u32,
 }
 
-impl Default for Version {
-    fn default() -> Self {
-        Self { support: VersionSupport::default(), active: 1 }
-    }
-}
+/// The versions of a group that is not listed.
+const FIRST: Version = Version { support: VersionSupport { known: 1, needed: 1 }, active: 1 };
 
 impl Versions {
     fn of(&self, group: GroupId) -> Version {
-        self.groups.lock().get(&group).copied().unwrap_or_default()
+        self.groups.lock().get(&group).copied().unwrap_or(FIRST)
     }
 
     /// Returns the active version of the group's state, as far as this server has applied its log.
@@ -44,7 +41,7 @@ impl Versions {
     /// the group gets a replica here.
     pub(crate) fn register(&self, group: GroupId, known: u32) {
         if known > 1 {
-            self.groups.lock().entry(group).or_default().support.known = known;
+            self.groups.lock().entry(group).or_insert(FIRST).support.known = known;
         }
     }
 
@@ -59,7 +56,7 @@ impl Versions {
             return Ok(());
         }
         let mut groups = self.groups.lock();
-        let known = groups.entry(group).or_default();
+        let known = groups.entry(group).or_insert(FIRST);
         known.support.needed = known.support.needed.max(version);
         known.support.check()
     }

@@ -104,9 +104,11 @@ impl Settings {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
             None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
             None => wrong(NO_ADDRESS),
-            Some(address) if is_unspecified(address) => wrong(format!(
-                "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
-            )),
+            Some(address) if address.starts_with("0.0.0.0:") || address.starts_with("[::]:") => {
+                wrong(format!(
+                    "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
+                ))
+            }
             Some(address)
                 if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) =>
             {
@@ -178,10 +180,6 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
         ));
     }
     Ok(initial)
-}
-
-fn is_unspecified(address: &str) -> bool {
-    address.starts_with("0.0.0.0:") || address.starts_with("[::]:")
 }
 
 fn wrong<T>(reason: impl Into<String>) -> Result<T, ServerError> {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, Impairment, Voters, refused},
-    cluster::{Cluster, RESPONSE_TIMEOUT},
+    cluster::{Cluster, RESPONSE_TIMEOUT, reconciler::desired_members},
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
@@ -118,7 +118,8 @@ impl Cluster {
         if self.context.metadata.read().members.learners().any(|learner| learner == server) {
             return refused(format!("{server} is a read replica, which cannot lead: promote it first"));
         }
-        let desired = self.desired_members(group).ok_or(GroupReply::NoGroup).and_then(|desired| {
+        let desired = desired_members(&self.context.metadata.read(), group);
+        let desired = desired.ok_or(GroupReply::NoGroup).and_then(|desired| {
             let missing = if group == GroupId::MAIN { GroupReply::NoServer } else { GroupReply::NoReplica };
             desired.wanted().find(|node| server_of(*node) == server).ok_or(missing(server.0))
         });

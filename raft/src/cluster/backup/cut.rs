@@ -20,7 +20,7 @@ use crate::{
     client::Download,
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::NodeId,
-    group::{GroupId, server_of},
+    group::GroupId,
     protocol::PeerRequest,
     runtime::RefusalReason,
     task::{block_on, join_all, timeout},
@@ -119,7 +119,7 @@ impl Cluster {
     fn is_placed_on(&self, group: GroupId, server: NodeId) -> bool {
         let metadata = self.context.metadata.read();
         let placement = metadata.groups.group(group);
-        placement.is_none_or(|placement| placement.replicas().any(|replica| server_of(replica) == server))
+        placement.is_none_or(|placement| placement.replica_on(server).is_some())
     }
 
     /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.

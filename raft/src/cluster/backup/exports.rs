@@ -11,7 +11,7 @@ use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT},
     consensus::SnapshotWriter,
     group::GroupId,
-    runtime::{Export, Outcome, RefusalReason},
+    runtime::{Export, Outcome, RefusalReason, Ticket},
     task::{block_on, sleep, until},
 };
 
@@ -24,23 +24,18 @@ pub(super) struct Exports(Vec<(GroupManifest, SnapshotWriter)>);
 impl Cluster {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
     pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
-        let barrier = |group: &GroupId| Some(self.replica(*group)?.read_barrier());
+        let stopped = || Ticket::refused(RefusalReason::Stopped);
+        let barrier = |group: &GroupId| self.replica(*group).map_or_else(stopped, |it| it.read_barrier());
         let (barriers, mut end): (Vec<_>, _) =
             (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
         let mut obstacles = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
-            let Some(barrier) = barrier else {
-                obstacles.push(Some(RefusalReason::Stopped));
-                continue;
-            };
-            let failed = || {
-                self.context
+            obstacles.push(match until(&mut end, barrier).await {
+                Some(Outcome::Applied(())) => self
+                    .context
                     .failures
                     .of(*group)
-                    .map(|it| RefusalReason::StateMachineFailed { index: it.index })
-            };
-            obstacles.push(match until(&mut end, barrier).await {
-                Some(Outcome::Applied(())) => failed(),
+                    .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
                 Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason),
                 Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
             });
@@ -72,8 +67,11 @@ impl Cluster {
         let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
         for (group, ticket) in tickets {
             let problem = match until(&mut end, ticket).await {
-                Some(Outcome::Applied(export)) => {
-                    exports.push((self.manifest_of(group, &export), export.write));
+                Some(Outcome::Applied(Export { last, write, .. })) => {
+                    let (index, term, state_version) =
+                        (last.index.0, last.term.0, self.context.versions.active(group));
+                    let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
+                    exports.push((manifest, write));
                     continue;
                 }
                 Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
@@ -93,15 +91,6 @@ impl Cluster {
         let mut stream = BackupWriter::begin(output, &Manifest::default())?;
         exports.add_to(&mut stream)?;
         stream.finish().map(drop)
-    }
-
-    fn manifest_of(&self, group: GroupId, export: &Export) -> GroupManifest {
-        GroupManifest {
-            index: export.last.index.0,
-            term: export.last.term.0,
-            state_version: self.context.versions.active(group),
-            ..self.empty_manifest(group)
-        }
     }
 
     /// Returns the manifest of a group with nothing but its id and its name.

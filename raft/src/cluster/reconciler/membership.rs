@@ -25,14 +25,11 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 /// A learner that lacks more committed entries than this is not promoted, because commits might have to wait for it.
 const LAG_MAX: u64 = 4_096;
 
-impl Cluster {
-    /// Returns the members that a group should have. `None` if there is no such group.
-    pub(in crate::cluster) fn desired_members(&self, group: GroupId) -> Option<DesiredMembers> {
-        desired_members(&self.context.metadata.read(), group)
-    }
-}
-
-fn desired_members(metadata: &ClusterMetadata, group: GroupId) -> Option<DesiredMembers> {
+/// Returns the members that a group should have. `None` if there is no such group.
+pub(in crate::cluster) fn desired_members(
+    metadata: &ClusterMetadata,
+    group: GroupId,
+) -> Option<DesiredMembers> {
     if group != GroupId::METADATA {
         let placement = metadata.groups.group(group)?;
         let (voters, learners) = (placement.members.clone(), placement.learners.clone());

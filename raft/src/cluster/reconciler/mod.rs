@@ -34,14 +34,15 @@ use std::{
 
 use slog::o;
 
+pub(super) use self::membership::desired_members;
 use self::membership::{MembershipTask, are_metadata_unsettled};
 use super::Cluster;
 use crate::{
-    data_dir::DataDir,
+    data_dir::{DataDir, Stage},
     env::{Instant, thread},
     group::GroupId,
     health::{Conditions, Kind, raise},
-    runtime::{Completion, Ticket},
+    runtime::{Completion, StopReason, Ticket},
     task::{BoxFuture, block_on_timeout, join_all, until},
     util::backoff::Backoff,
 };
@@ -120,7 +121,8 @@ impl Reconciler {
         ];
         let until_removed = async {
             until(self.find_servers(seeds), self.update_directory(&mut directory)).await;
-            self.on_removed(&mut directory);
+            self.store(&mut directory, Stage::Removed);
+            self.cluster.fail(&StopReason::Removed);
         };
         let mut all = pin!(until(async { drop(stopped.await) }, until(until_removed, join_all(duties))));
         while block_on_timeout(&mut all, INTERVAL).is_none() {}

@@ -12,7 +12,6 @@ use crate::{
     health::{Kind, event},
     metadata::{Admission, Member, MemberState, NewMember},
     protocol::Response,
-    runtime::StopReason,
     task::timeout,
     util::{backoff::Backoff, list},
 };
@@ -93,12 +92,7 @@ impl Reconciler {
         }
     }
 
-    pub(super) fn on_removed(&self, directory: &mut DataDir) {
-        self.store(directory, Stage::Removed);
-        self.cluster.fail(&StopReason::Removed);
-    }
-
-    fn store(&self, directory: &mut DataDir, stage: Stage) {
+    pub(super) fn store(&self, directory: &mut DataDir, stage: Stage) {
         let error = (directory.identity().stage != stage).then(|| directory.set_stage(stage).err()).flatten();
         let message = |error| {
             format!(
