@@ -10,7 +10,7 @@ mod balance;
 mod groups;
 mod preflight;
 mod rebuild;
-mod roles;
+
 mod servers;
 mod skip;
 

@@ -1,19 +1,20 @@
-//! Removes and replaces servers.
+//! Removes and replaces servers, promotes learners to voters, and demotes voters to learners.
 
 use std::collections::BTreeSet;
 
 use super::{
     OPERATION_TIMEOUT,
-    preflight::{check_removal, check_replacement},
+    preflight::{check_healthy, check_removal, check_replacement},
     why_unsettled,
 };
 use crate::{
     admin::{AdminError, BlockedOn, Impairment, Voters, refused},
     cluster::Cluster,
     consensus::NodeId,
-    group::MAIN_NAME,
+    group::{MAIN_NAME, METADATA_NAME},
     metadata::{
-        ClusterMetadata, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand, MetadataReply,
+        ClusterMetadata, Member, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand,
+        MetadataReply,
     },
     runtime::StopReason,
     task::block_on,
@@ -28,11 +29,7 @@ impl Cluster {
     }
 
     /// Waits until all groups that get a replica on this server have their desired members.
-    pub(super) fn wait_for_replicas_on(
-        &self,
-        server: NodeId,
-        blocked_on: &BlockedOn,
-    ) -> Result<(), AdminError> {
+    fn wait_for_replicas_on(&self, server: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
@@ -106,7 +103,7 @@ impl Cluster {
 
     /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
     /// checked again. `change` gets the voters, and those of them that are down.
-    pub(super) fn withdraw_vote(
+    fn withdraw_vote(
         &self,
         node: NodeId,
         change: impl Fn(BTreeSet<u64>, BTreeSet<u64>) -> MemberChange,
@@ -141,5 +138,69 @@ impl Cluster {
         };
         let is_outdated = Ok(MetadataReply::Members(MemberReply::VotersChanged));
         self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
+    }
+
+    /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that joins as a
+    /// voter, this only waits.
+    pub(super) fn promote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
+        if is_learner {
+            // Named groups do not count, because each gives its replica a vote only when that has caught up.
+            let consequence = format!("{node} cannot get a vote, because it is not healthy");
+            self.preflight(blocked_on, |health| {
+                [MAIN_NAME, METADATA_NAME]
+                    .iter()
+                    .try_for_each(|group| check_healthy(health, node, group, &consequence))
+            })?;
+            self.commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
+        }
+        self.wait_for(blocked_on, || match self.member(node)? {
+            member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
+            member if member.is_voter() => Ok(None),
+            _ => Ok(Some(self.why_waiting(node))),
+        })?;
+        self.wait_for_replicas_on(node, blocked_on)
+    }
+
+    /// Makes a voter a learner, and waits until it has no vote in any group.
+    pub(super) fn demote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        let generation = self.wait_for_join(node, blocked_on)?.generation;
+        let demote = |voters, down| MemberChange::Demote { node: node.0, generation, voters, down };
+        if self.withdraw_vote(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
+            return refused(format!(
+                "{node} is the last voter of its cluster: promote or add another server first"
+            ));
+        }
+        self.wait_for(blocked_on, || {
+            let member = self.member(node)?;
+            if !member.is_learner {
+                return refused(format!("another operation has promoted {node} meanwhile"));
+            }
+            if member.state == MemberState::Changing {
+                return Ok(Some(format!(
+                    "{node} still votes on the metadata: check that a majority of the others is running"
+                )));
+            }
+            let groups = &self.context.metadata.read().groups;
+            let needing = groups.unsettled().find(|(_, placement)| placement.may_vote_on(node));
+            Ok(needing.and_then(|(_, placement)| why_unsettled(placement)))
+        })
+    }
+
+    /// Returns a server when its join is complete.
+    fn wait_for_join(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<Member, AdminError> {
+        self.wait_for(blocked_on, || {
+            let is_joining = self.member(node)?.state == MemberState::Joining;
+            Ok(is_joining.then(|| self.why_waiting(node)))
+        })?;
+        self.member(node)
+    }
+
+    /// Returns a server, unless it is leaving or has left.
+    fn member(&self, node: NodeId) -> Result<Member, AdminError> {
+        let member = self.context.metadata.read().members.get(node).cloned();
+        let member = member.filter(|member| member.state != MemberState::Leaving);
+        member
+            .map_or_else(|| refused(format!("{node} was removed from the cluster, or is being removed")), Ok)
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! - On every server, it starts and deletes [replicas](replicas), and keeps the server's [registration](registration) up to
 //!   date. It [searches](discovery) for servers that it cannot reach.
-//! - It helps the replicas whose states have [failed](failures).
+//! - It helps the replicas whose states have [failed](replicas).
 //! - For each group that this server leads, it changes the [membership](membership), and begins new
 //!   [versions](super::upgrade).
 //! - It has the replicas of one group after the other [compared](super::verification), if they have changed.
@@ -15,7 +15,7 @@
 //! block the thread.
 
 pub(super) mod discovery;
-mod failures;
+
 mod joins;
 mod membership;
 mod plan;

@@ -1,12 +1,25 @@
 //! Starts and deletes the replicas on this server when the placement table changes. Idle groups cost nothing.
+//!
+//! Also helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
+//! command, and a leader hands its leadership to a replica that has got further.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use super::{Reconciler, tick, when};
+use super::{Reconciler, pause, tick, when};
 use crate::{
-    group::GroupId,
+    admin::ReplicaStatus,
+    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    group::{GroupId, server_of},
     health::{Kind, raise},
+    metadata::{GroupChange, MetadataCommand},
+    protocol::AdminRequest,
+    runtime::{FailureCause, Method},
+    task::timeout,
+    util::backoff::Backoff,
 };
+
+/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 impl Reconciler {
     /// Makes the replicas on this server match the placement table.
@@ -48,5 +61,58 @@ impl Reconciler {
             "cannot start or delete this server's replica of {group}, and will try again: {reason}"
         );
         false
+    }
+
+    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
+    pub(super) async fn restart_released(&self) {
+        let (cluster, failures) = (&self.cluster, &self.cluster.context.failures);
+        loop {
+            for (group, failure) in failures.halted() {
+                cluster.context.learn_skips(group);
+                let is_released = match failures.skips.is_skipped(group, failure.index) {
+                    Some(true) => failure.method == Method::Apply,
+                    Some(false) => failure.cause == FailureCause::Promise,
+                    None => false,
+                };
+                if is_released {
+                    cluster.restart_replica(group, || {});
+                }
+            }
+            tick().await;
+        }
+    }
+
+    pub(super) async fn help_halted(&self) {
+        loop {
+            let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.cluster.context.seed);
+            while !self.cluster.context.failures.halted().is_empty() {
+                help_halted(&self.cluster).await;
+                pause(pauses.next()).await;
+            }
+            tick().await;
+        }
+    }
+}
+
+/// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
+async fn help_halted(cluster: &Cluster) {
+    for (group, failure) in cluster.context.failures.halted() {
+        let promised = cluster.context.failures.skips.of(group).promises.remove(&failure.index);
+        if let Some(round) = promised.filter(|_| failure.cause == FailureCause::Promise) {
+            let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
+            drop(cluster.metadata_replica.submit(command.encode()));
+        }
+        let Some(replica) = cluster.running_replica(group).filter(|replica| replica.leads()) else {
+            continue;
+        };
+        let (admin, voters) = (cluster.admin(PROBE_TIMEOUT), replica.node.status().core.membership.voters);
+        let answers = admin
+            .ask_all::<ReplicaStatus>(cluster.addresses_of(&replica), &AdminRequest::ReplicaStatus(group))
+            .await;
+        let applied = |node| Some((answers.get(&server_of(node))?.as_ref().ok()?.applied, node));
+        let further = voters.nodes().filter(|node| *node != replica.id()).filter_map(applied).max();
+        if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
+            timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
+        }
     }
 }

@@ -4,38 +4,31 @@
 //! waits for a main loop, a state machine or the disk. Once a second, and before each status, it computes a list of
 //! [conditions](crate::health), which replaces the last one.
 //!
-//! | module | what |
-//! |---|---|
-//! | [`disk`] | a second thread that uses the disk regularly, so that a fault shows on an idle server too |
-//! | [`replica`] | judges one replica, and on a leader also its followers |
-//! | [`progress`] | measures for how long a counter stands still or stays behind |
+//! A second thread [uses the disk](DiskProbe) regularly, so that a fault shows on an idle server too.
 
-mod disk;
 mod progress;
-mod replica;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
-pub(super) use self::disk::DiskStatus;
-use self::{
-    disk::DiskProbe,
-    progress::{CheckTime, StallTimer},
-    replica::ReplicaMonitor,
-};
+use self::progress::{CheckTime, LagTimer, StallTimer};
 use super::{Cluster, Workers, verification};
 use crate::{
-    consensus::NodeId,
+    consensus::{NodeId, StateRole, StorageError, Term},
     data_dir::DataDir,
-    env::Instant,
-    group::{GroupId, MAIN_NAME},
+    env::{File, FileSystem, Instant, OpenMode},
+    group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind, event},
     metadata::MemberState,
-    replica::GroupConfig,
+    replica::{GroupConfig, Replica},
+    runtime::{Call, NodeStatus},
+    storage::Room,
+    util::resource_errors::is_shortage,
 };
 
 /// The time between two checks.
@@ -117,7 +110,7 @@ impl Cluster {
         directory: &DataDir,
     ) -> io::Result<()> {
         let (mut probe, cluster) = (DiskProbe::new(self, directory), Arc::clone(self));
-        threads.repeat("quorate-disk-probe", disk::INTERVAL, move || probe.run(&cluster))?;
+        threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run(&cluster))?;
         let cluster = Arc::clone(self);
         threads.repeat("quorate-watchdog", INTERVAL, move || {
             cluster.check_progress();
@@ -241,6 +234,262 @@ impl Check<'_> {
         {
             let message = format!("the cluster cannot remove {server} yet: {reason}");
             self.found.push((context.conditions.clone(), Kind::RemovalDelayed, message));
+        }
+    }
+}
+
+/// What the watchdog remembers about a replica.
+#[derive(Default)]
+struct ReplicaMonitor {
+    /// A later replica of the group on this server has another id.
+    node: Option<NodeId>,
+    /// The end of its log when it first knew a leader. Until it has applied that, nobody knows whether its state works.
+    backlog: Option<u64>,
+    /// Whether the last check has found nothing wrong with it or its followers.
+    is_healthy: bool,
+    calls: StallTimer,
+    ticks: StallTimer,
+    applied: LagTimer,
+    /// The term to which `followers` belong.
+    term: Term,
+    followers: Vec<(NodeId, LagTimer)>,
+}
+
+impl Check<'_> {
+    /// Checks whether a replica of the group with this name makes progress, and on a leader also whether its followers do.
+    /// Returns whether it does its part.
+    fn replica(&mut self, name: &str, replica: &Replica, monitor: &mut ReplicaMonitor) -> bool {
+        let call = replica.node.current_call();
+        let in_call = monitor.calls.observe(call.map(|(_, progress)| progress), self.time);
+        // A server may have thousands of quiesced replicas, so do not even copy their statuses.
+        if monitor.is_healthy
+            && call.is_none()
+            && monitor.node == Some(replica.id())
+            && replica.node.is_idle()
+        {
+            monitor.ticks = StallTimer::default();
+            return true;
+        }
+        let status = replica.node.status();
+        if monitor.node != Some(status.core.id) {
+            *monitor = ReplicaMonitor { node: Some(status.core.id), ..ReplicaMonitor::default() };
+        }
+        let without_tick =
+            monitor.ticks.observe((!status.is_quiesced).then_some(status.counters.ticks), self.time);
+        let stall = in_call
+            .or(without_tick)
+            .map(|lasted| (call.filter(|_| in_call.is_some()).map(|(call, _)| call), lasted));
+        // The status of a replica that does not run says nothing about its followers.
+        let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);
+        let has_caught_up = is_running && self.has_caught_up(name, &status, monitor);
+        let all_keep_up = is_running && self.followers_keep_up(replica.group, &status, monitor);
+        // The node raises the conditions for a missing leader and a full disk itself.
+        let works = has_caught_up && status.core.leader.is_some() && !status.is_storage_full;
+        monitor.is_healthy = works && all_keep_up;
+        works
+    }
+
+    /// `stall` says for how long the replica has made no progress, and in which call to its state machine.
+    fn is_running(
+        &mut self,
+        name: &str,
+        status: &NodeStatus,
+        stall: Option<(Option<Call>, Duration)>,
+        reached: u64,
+    ) -> bool {
+        let (kind, message) = match (&status.stopped, stall, &status.failure) {
+            (Some(reason), ..) => {
+                self.impaired.is_server_impaired |= [MAIN_NAME, METADATA_NAME].contains(&name);
+                (Kind::Stopped, format!("this node cannot continue, and has {reason}"))
+            }
+            // A large snapshot takes this long, and a restart would only begin it again.
+            (_, Some((Some(Call::Restore), lasted)), _) => {
+                (Kind::CatchingUp, format!("this replica has been loading a snapshot for {lasted:.0?}"))
+            }
+            (_, Some((Some(call), lasted)), _) => (
+                Kind::ReplicaStalled,
+                format!(
+                    "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached} of the log: look for an endless \
+                     loop, a lock or a slow disk, and restart this server if it does not end",
+                    call.name()
+                ),
+            ),
+            (_, Some((None, lasted)), _) => (
+                Kind::ReplicaStalled,
+                format!(
+                    "this replica has not run for {lasted:.0?}: check whether the disk hangs or the machine is overloaded"
+                ),
+            ),
+            (None, None, Some(failure)) => (Kind::StateFailed, format!("cannot apply the log: {failure}")),
+            (None, None, None) => return true,
+        };
+        self.add(name, kind, message);
+        false
+    }
+
+    fn has_caught_up(&mut self, name: &str, status: &NodeStatus, monitor: &mut ReplicaMonitor) -> bool {
+        let (applied, last) = (status.applied(), status.core.last_index.0);
+        // The leader may replace the end of the log by fewer entries.
+        monitor.backlog =
+            monitor.backlog.or(status.core.leader.map(|_| last)).map(|backlog| backlog.min(last));
+        // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
+        let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
+            && status.core.membership.contains(status.core.id)
+            && self.cluster.context.metadata.is_current();
+        let is_late = monitor.applied.observe(applied, status.core.hard_state.commit.0, self.time);
+        if has_started && !is_late {
+            return true;
+        }
+        let message = format!(
+            "this replica is catching up, and has applied {applied} of {last} entries: if that does not end, check whether it \
+             has a leader, and whether its state machine is too slow"
+        );
+        self.add(name, Kind::CatchingUp, message);
+        false
+    }
+
+    /// Returns whether all followers keep up with this replica, if it is the leader.
+    fn followers_keep_up(
+        &mut self,
+        group: GroupId,
+        status: &NodeStatus,
+        monitor: &mut ReplicaMonitor,
+    ) -> bool {
+        let core = &status.core;
+        let is_same_term = std::mem::replace(&mut monitor.term, core.hard_state.term) == monitor.term;
+        let mut before = std::mem::take(&mut monitor.followers);
+        before.retain(|_| is_same_term && core.role == StateRole::Leader);
+        let mut all_keep_up = true;
+        for (node, progress) in core.progress.iter().filter(|(node, _)| *node != core.id) {
+            // A new member may take long to get the state. It says so itself, and has no vote yet.
+            if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
+                continue;
+            }
+            let mut timer = before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
+            let is_late = timer.observe(progress.matched.0, core.hard_state.commit.0, self.time);
+            monitor.followers.push((*node, timer));
+            // Advice about its disk would mislead if a follower is down.
+            let is_silent = status.silent_members.contains(node);
+
+            if is_late && !is_silent {
+                self.behind.entry(server_of(*node)).or_default().push(group);
+            }
+            if is_late || is_silent {
+                self.impair(group, server_of(*node));
+                all_keep_up = false;
+            }
+        }
+        all_keep_up
+    }
+}
+
+/// The time between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The sizes are measured in one of this many probes, because there may be thousands of files.
+const PROBES_TO_MEASURE: u64 = 5;
+
+/// What the probes have found.
+#[derive(Clone, Default)]
+pub(super) struct DiskStatus {
+    /// The number of the probe that is in progress.
+    running: Option<u64>,
+    /// The error of the last probe.
+    error: Option<String>,
+    pub(super) room: Room,
+}
+
+/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
+/// would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
+struct DiskProbe {
+    files: Arc<dyn FileSystem>,
+    identity: PathBuf,
+    /// The directories in which the server creates files.
+    directories: [PathBuf; 4],
+    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
+    scratch: Option<Box<dyn File>>,
+    count: u64,
+}
+
+impl DiskProbe {
+    fn new(cluster: &Cluster, directory: &DataDir) -> Self {
+        measure(cluster);
+        let (files, identity) = (directory.shared_files(), directory.join("identity"));
+        let directories = ["", "log", "arriving", "states"].map(|name| directory.join(name));
+        Self { files, identity, directories, scratch: directory.scratch_file().ok(), count: 0 }
+    }
+
+    /// Makes one probe. Returns the pause before the next one.
+    fn run(&mut self, cluster: &Cluster) -> Duration {
+        self.count += 1;
+        cluster.disk.lock().running = Some(self.count);
+        let error = match self.check_log(cluster) {
+            Ok(()) => self.write().err().map(|error| error.to_string()).or_else(|| self.find_unwritable()),
+            Err(error) => {
+                let text = error.to_string();
+                // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
+                let reason = error.into();
+                cluster.replicas().iter().for_each(|replica| replica.node.fail(Clone::clone(&reason)));
+                Some(text)
+            }
+        };
+        if self.count.is_multiple_of(PROBES_TO_MEASURE) {
+            measure(cluster);
+        }
+        let mut status = cluster.disk.lock();
+        (status.running, status.error) = (None, error);
+        PROBE_INTERVAL
+    }
+
+    /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
+    fn check_log(&self, cluster: &Cluster) -> Result<(), StorageError> {
+        let Some(log) = cluster.context.log() else { return Ok(()) };
+        log.check()?;
+        match self.files.open(&self.identity, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(log.fail_without(&self.identity)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.
+    fn find_unwritable(&self) -> Option<String> {
+        self.directories.iter().find_map(|directory| {
+            let error = self.files.check_writable(directory).err()?;
+            matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
+                .then(|| format!("it cannot create files in {}: {error}", directory.display()))
+        })
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let Some(file) = &self.scratch else { return Ok(()) };
+        match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
+            // The log has reserved its room, and says itself when that is used up.
+            Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            written => written,
+        }
+    }
+}
+
+fn measure(cluster: &Cluster) {
+    if let Some(room) = cluster.context.log().and_then(|log| log.room()) {
+        cluster.disk.lock().room = room;
+    }
+}
+
+impl Check<'_> {
+    fn disk(&mut self, probes: &mut StallTimer) {
+        let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
+        let stalled = probes.observe(running, self.time).map(|lasted| {
+            format!(
+                "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the \
+                 disk, and replace this server if it does not recover"
+            )
+        });
+        let failed = error.map(|error| format!("this server cannot store its data: {error}"));
+        for (kind, message) in [(Kind::DiskStalled, stalled), (Kind::DiskFailed, failed)] {
+            self.impaired.is_server_impaired |= message.is_some();
+            self.found
+                .extend(message.map(|message| (self.cluster.context.conditions.clone(), kind, message)));
         }
     }
 }

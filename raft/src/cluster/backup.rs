@@ -1,0 +1,389 @@
+//! Backups of the whole cluster.
+//!
+//! One server takes the backup. It finds a server with a current state of each group, has all of them copied at one
+//! instant, and then writes the copies one after the other. Groups that no server can copy are named as missing.
+//!
+//! # The cut
+//! The states of all groups are copied as they were at one instant: a consistent cut.
+//!
+//! 1. All servers pause their commands, and report the commit index of each group.
+//! 2. Then one replica of each group copies its state, after a linearizable read.
+//! 3. The pause ends. The cut is used only if each copy ends exactly at the index from step 1.
+//!
+//! **Why this is consistent.** Take the instant between steps 1 and 2. Each copy contains only entries that were committed
+//! before it, by step 3, and all of them, by step 2. This is the double collect of Afek et al., "Atomic Snapshots of Shared
+//! Memory" (JACM 1993). The argument needs neither clocks nor the pause. So a server that is cut off, or whose pause has ended
+//! early, can only cause another attempt.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read, Write},
+    time::Duration,
+};
+
+use super::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
+use crate::{
+    admin::ClusterStatus,
+    backup::{BackupWriter, CopyError, GroupManifest, Manifest},
+    client::Download,
+    consensus::{NodeId, SnapshotWriter},
+    env::{self, Instant, thread},
+    group::GroupId,
+    protocol::PeerRequest,
+    runtime::{Export, Outcome, RefusalReason, Ticket},
+    task::{block_on, join_all, sleep, timeout, until},
+    util::backoff::Backoff,
+};
+
+/// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one instant.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The shortest and the longest time between two attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+
+impl Cluster {
+    /// Copies all groups that are available, after it has waited for the others.
+    fn take_cut(&self) -> Result<(Sources, Cut), String> {
+        let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
+        loop {
+            let waited = begin.elapsed();
+            let servers = block_on(self.running_servers(self.servers()));
+            let servers = servers.into_iter().chain([self.context.server]).collect();
+            let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
+            let (problem, paused) = match sources.awaited() {
+                Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
+                    let cause = self.explain(group, refusal, &self.collect_status(PROBE_TIMEOUT));
+                    (
+                        format!("no server has a current state of {}: {cause}", self.describe(group)),
+                        Duration::ZERO,
+                    )
+                }
+                _ => {
+                    let pause = Instant::now();
+                    match self.cut(&mut sources, &servers) {
+                        Ok(cut) => return Ok((sources, cut)),
+                        Err(problem) => (problem, pause.elapsed()),
+                    }
+                }
+            };
+            if waited >= TIMEOUT || self.stop_reason().is_some() {
+                return Err(problem);
+            }
+            // So commands are held back for a third of the time at most.
+            thread::sleep(backoff.next().max(2 * paused.min(PAUSE_MAX)));
+        }
+    }
+
+    /// Writes a backup. Its first group has the metadata, which come from this server.
+    pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError> {
+        let (sources, Cut { local, remote }) = self.take_cut().map_err(io::Error::other)?;
+        let cluster = Manifest {
+            cluster: self.context.initial_members.cluster(),
+            clock_ms: env::unix_millis(),
+            servers: self.context.metadata.latest_addresses(),
+            library_version: env!("CARGO_PKG_VERSION").to_owned(),
+            groups: Vec::new(),
+        };
+        let metadata = self.context.metadata.read().clone();
+        let mut backup = BackupWriter::begin(output, &cluster)?;
+        local.add_to(&mut backup)?;
+        remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
+        let status = if sources.unavailable.is_empty() {
+            ClusterStatus::default()
+        } else {
+            self.collect_status(PROBE_TIMEOUT)
+        };
+        for (group, reason) in
+            sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
+        {
+            let reason = self.explain(*group, *reason, &status);
+            backup.add_group(&self.empty_manifest(*group), |_| Err(io::Error::other(reason)))?;
+        }
+        // Nothing can be restored without the metadata, and a backup without any state is of no use.
+        let needed = if sources.len() == 2 { GroupId::MAIN } else { GroupId::METADATA };
+        if let Some(reason) =
+            backup.manifest().missing().find(|it| it.id <= needed).and_then(|it| it.error.clone())
+        {
+            return Err(io::Error::other(reason).into());
+        }
+        Ok(backup.finish()?)
+    }
+}
+
+/// The server from which each group is copied.
+#[derive(Default)]
+struct Sources {
+    found: BTreeMap<GroupId, NodeId>,
+    /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has answered.
+    unavailable: BTreeMap<GroupId, RefusalReason>,
+}
+
+/// The copies of the states. Those on other servers wait there until they are downloaded.
+struct Cut {
+    local: Exports,
+    remote: Vec<Download>,
+}
+
+impl Sources {
+    /// Returns the number of groups, with or without a source.
+    fn len(&self) -> usize {
+        self.found.len() + self.unavailable.len()
+    }
+
+    /// Returns a group that may be available soon, and why it is not now.
+    fn awaited(&self) -> Option<(GroupId, RefusalReason)> {
+        let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
+        awaited.next().map(|(group, reason)| (*group, *reason))
+    }
+
+    fn on(&self, server: NodeId) -> Vec<GroupId> {
+        self.found.iter().filter(|(_, source)| **source == server).map(|(group, _)| *group).collect()
+    }
+}
+
+/// Returns whether it is of no use to wait for a replica that gives this reason.
+const fn needs_operator(reason: RefusalReason) -> bool {
+    matches!(reason, RefusalReason::StateMachineFailed { .. })
+}
+
+impl Cluster {
+    /// Returns all groups, including that of the metadata.
+    fn all_groups(&self) -> BTreeSet<GroupId> {
+        self.context
+            .metadata
+            .read()
+            .groups
+            .groups()
+            .map(|(group, _)| group)
+            .chain([GroupId::METADATA])
+            .collect()
+    }
+
+    /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
+    async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<NodeId>) -> Sources {
+        let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
+        let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.context.server);
+        for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
+            let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
+            // A restore needs the metadata before all other groups.
+            groups.retain(|group| {
+                self.is_placed_on(*group, server) && (*group != GroupId::METADATA || server == own)
+            });
+            if groups.is_empty() {
+                continue;
+            }
+            let obstacles: Vec<_> = self
+                .ask(server, PeerRequest::CanExport(groups.clone()), RESPONSE_TIMEOUT)
+                .await
+                .unwrap_or_default();
+            for (group, obstacle) in groups.into_iter().zip(obstacles) {
+                match (obstacle, sources.unavailable.get_mut(&group)) {
+                    (None, _) => {
+                        sources.unavailable.remove(&group);
+                        sources.found.insert(group, server);
+                    }
+                    (Some(RefusalReason::Stopped), _) | (_, None) => {}
+                    // It is worth waiting if any replica may recover by itself.
+                    (Some(new), Some(known))
+                        if *known == RefusalReason::Stopped || needs_operator(*known) =>
+                    {
+                        *known = new;
+                    }
+                    (Some(_), Some(_)) => {}
+                }
+            }
+        }
+        sources
+    }
+
+    fn is_placed_on(&self, group: GroupId, server: NodeId) -> bool {
+        let metadata = self.context.metadata.read();
+        let placement = metadata.groups.group(group);
+        placement.is_none_or(|placement| placement.replica_on(server).is_some())
+    }
+
+    /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.
+    fn cut(&self, sources: &mut Sources, servers: &BTreeSet<NodeId>) -> Result<Cut, String> {
+        let is_listed_exactly = |sources: &Sources| {
+            self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
+        };
+        if sources.len() == 2 && sources.on(self.context.server).len() == 2 && is_listed_exactly(sources) {
+            // The main group alone needs no pause. This server has applied the metadata in its copy, so the list is current then.
+            let (cut, _) = self.copy_states(sources)?;
+            return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
+        }
+        let committed = block_on(self.pause_servers(servers, PAUSE_MAX));
+        let copied = block_on(self.update_sources(sources, servers, &committed))
+            .and_then(|()| self.copy_states(sources));
+        block_on(self.pause_servers(servers, Duration::ZERO));
+        let (cut, indexes) = copied?;
+        match indexes.into_iter().find(|(group, index)| committed.get(group) != Some(index)) {
+            None => Ok(cut),
+            Some((group, _)) => Err(format!(
+                "{} has not paused its commands. Check that all servers can reach each other, and are not overloaded",
+                self.describe(group)
+            )),
+        }
+    }
+
+    /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
+    async fn pause_servers(&self, servers: &BTreeSet<NodeId>, time: Duration) -> BTreeMap<GroupId, u64> {
+        let request = PeerRequest::Pause { millis: u32::try_from(time.as_millis()).unwrap_or(u32::MAX) };
+        let pause = |server| self.ask::<Vec<(GroupId, u64)>>(server, request.clone(), PAUSE_MAX * 3 / 4);
+        let mut committed = BTreeMap::new();
+        for (group, index) in
+            join_all(servers.iter().copied().map(pause)).await.into_iter().flatten().flatten()
+        {
+            let known = committed.entry(group).or_insert(index);
+            *known = index.max(*known);
+        }
+        committed
+    }
+
+    /// Adapts the sources to the groups that were created or removed before the pause.
+    async fn update_sources(
+        &self,
+        sources: &mut Sources,
+        servers: &BTreeSet<NodeId>,
+        committed: &BTreeMap<GroupId, u64>,
+    ) -> Result<(), String> {
+        if timeout(PAUSE_MAX, self.refresh()).await != Some(true) {
+            return Err("the metadata have no leader".to_owned());
+        }
+        let mut groups = self.all_groups();
+        sources.found.retain(|group, _| groups.remove(group));
+        sources.unavailable.retain(|group, _| groups.remove(group));
+        // A new group that has no entry yet is left out. A program that starts it in the restored cluster creates it again.
+        let has_no_entry = |group: &GroupId| {
+            let is_asked = |server: &NodeId| servers.contains(server) || !self.is_placed_on(*group, *server);
+            committed.get(group).is_none_or(|index| *index == 0) && self.servers().iter().all(is_asked)
+        };
+        groups.retain(|group| !has_no_entry(group));
+        let new = self.find_sources(&groups, servers).await;
+        sources.found.extend(new.found);
+        new.unavailable.keys().next().map_or(Ok(()), |group| Err(format!("{} is new", self.describe(*group))))
+    }
+
+    /// Returns the ids of all servers.
+    fn servers(&self) -> BTreeSet<NodeId> {
+        self.context.metadata.latest_addresses().into_keys().collect()
+    }
+
+    /// Has all sources copy their states at the same time. Also returns the last index in each copy.
+    fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
+        let own = self.context.server;
+        let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
+        let begin = |server: &NodeId| {
+            self.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
+        };
+        let mut remote =
+            others.iter().map(begin).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+        let local = block_on(self.export(&sources.on(own)))?;
+        let mut indexes: BTreeMap<_, _> = local.indexes().collect();
+        for (server, download) in others.into_iter().zip(&mut remote) {
+            for group in sources.on(server) {
+                let mut index = [0; 8];
+                download.read_exact(&mut index).map_err(|error| error.to_string())?;
+                indexes.insert(group, u64::from_le_bytes(index));
+            }
+        }
+        Ok((Cut { local, remote }, indexes))
+    }
+}
+
+/// The longest time for which a backup holds commands back.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
+/// The copies of some states on this server. They stay as they are, while the groups go on.
+struct Exports(Vec<(GroupManifest, SnapshotWriter)>);
+
+// What each server does for a backup: it pauses its replicas, and copies their states.
+impl Cluster {
+    /// Returns for each group why this server has no current state of it, or `None` if it has.
+    pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
+        let stopped = || Ticket::refused(RefusalReason::Stopped);
+        let barrier = |group: &GroupId| self.replica(*group).map_or_else(stopped, |it| it.read_barrier());
+        let (barriers, mut end): (Vec<_>, _) =
+            (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
+        let mut obstacles = Vec::new();
+        for (group, barrier) in groups.iter().zip(barriers) {
+            obstacles.push(match until(&mut end, barrier).await {
+                Some(Outcome::Applied(())) => self
+                    .context
+                    .failures
+                    .of(*group)
+                    .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
+                Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason),
+                Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
+            });
+        }
+        obstacles
+    }
+
+    /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero. Returns their
+    /// commit indexes after the earlier commands.
+    pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
+        let time = time.min(PAUSE_MAX);
+        let replicas = self.replicas();
+        let tickets: Vec<_> =
+            replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
+        // A replica answers after half of the time, unless its state machine blocks it.
+        let (mut end, mut committed) = (sleep(time * 5 / 8), Vec::new());
+        for (group, ticket) in tickets {
+            committed.extend(
+                until(&mut end, ticket).await.and_then(Outcome::applied).map(|index| (group, index.0)),
+            );
+        }
+        committed
+    }
+
+    /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
+    async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
+        let begin = |group: &GroupId| Some((*group, self.replica(*group)?.node.export()));
+        let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
+        let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
+        for (group, ticket) in tickets {
+            let problem = match until(&mut end, ticket).await {
+                Some(Outcome::Applied(Export { last, write, .. })) => {
+                    let (index, term, state_version) =
+                        (last.index.0, last.term.0, self.context.versions.active(group));
+                    let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
+                    exports.push((manifest, write));
+                    continue;
+                }
+                Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
+                Some(Outcome::Unknown(reason)) => reason.to_string(),
+                None => "its state machine does not answer".to_owned(),
+            };
+            return Err(format!("{} cannot be copied: {problem}", self.describe(group)));
+        }
+        Ok(Exports(exports))
+    }
+
+    /// Copies the states of these groups for another server. It gets their last indexes at once, and reads the states later.
+    pub(crate) fn write_exports(&self, groups: &[GroupId], output: &mut dyn Write) -> io::Result<()> {
+        let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
+        exports.indexes().try_for_each(|(_, index)| output.write_all(&index.to_le_bytes()))?;
+        output.flush()?;
+        let mut stream = BackupWriter::begin(output, &Manifest::default())?;
+        exports.add_to(&mut stream)?;
+        stream.finish().map(drop)
+    }
+
+    /// Returns the manifest of a group with nothing but its id and its name.
+    fn empty_manifest(&self, group: GroupId) -> GroupManifest {
+        GroupManifest { id: group, name: self.name_of(group), ..GroupManifest::default() }
+    }
+}
+
+impl Exports {
+    /// Returns the last index that each state contains.
+    fn indexes(&self) -> impl Iterator<Item = (GroupId, u64)> {
+        self.0.iter().map(|(group, _)| (group.id, group.index))
+    }
+
+    /// Adds the states to a backup. The memory of each is freed when it is written.
+    fn add_to(self, backup: &mut BackupWriter<'_>) -> io::Result<()> {
+        self.0.into_iter().try_for_each(|(group, write)| backup.add_group(&group, write))
+    }
+}
