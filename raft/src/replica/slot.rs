@@ -243,7 +243,6 @@ impl ReplicaSlot {
     fn start_node(
         &self,
         runner: &Runner,
-
         resources: &NodeResources,
         spec: &ReplicaSpec,
     ) -> Result<Node<ReplicaMachine>, ServerError> {

@@ -26,7 +26,6 @@ impl Cluster {
             if placement.skipped.contains(&index) {
                 return Ok(Some(()));
             }
-
             // Ask first without a promise, so that a skip that is not possible holds no replica back.
             self.ask_replicas(group, &placement, index, None)?;
             let (round, generation) = (placement.skip_round, placement.generation);
