@@ -249,7 +249,7 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
         Self { open: Arc::new(open) }
     }
 
-    /// Opens the state without a server, for the simulator.
+    /// Opens the state in `directory`. The simulator also does this without a server.
     #[doc(hidden)]
     pub fn open(&self, directory: &Path) -> Result<D, DatabaseError> {
         (self.open)(directory)

@@ -27,24 +27,24 @@ use crate::{
 /// The directory with the states of a server's replicas.
 #[derive(Clone)]
 pub struct States {
-    files: Arc<dyn FileSystem>,
+    pub(super) files: Arc<dyn FileSystem>,
     path: PathBuf,
 }
 
 /// The directory of one replica's state.
 #[derive(Clone)]
 pub struct Place {
-    states: States,
+    pub(super) states: States,
     group: GroupId,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// A marker file. While it exists, the state in the directory is incomplete.
     unfinished: PathBuf,
 }
 
 /// An empty directory beside a [`Place`], which is removed when this is dropped.
 pub(super) struct TemporaryDirectory {
-    files: Arc<dyn FileSystem>,
-    path: PathBuf,
+    pub(super) files: Arc<dyn FileSystem>,
+    pub(super) path: PathBuf,
 }
 
 impl States {
@@ -85,16 +85,6 @@ impl States {
 }
 
 impl Place {
-    /// Returns the file system that contains the directory.
-    #[must_use]
-    pub fn files(&self) -> Arc<dyn FileSystem> {
-        Arc::clone(&self.states.files)
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Creates the directory if it does not exist. If the state in it is not [finished](Self::finish), empties it.
     pub(super) fn enter(&self) -> io::Result<()> {
         let Self { states: States { files, path }, group, .. } = self;
@@ -137,7 +127,7 @@ impl Place {
         static CREATED: PerProcess<AtomicU64> = PerProcess::new();
         let mut path = self.path.clone().into_os_string();
         path.push(format!("-temporary-{}", CREATED.get().fetch_add(1, Ordering::Relaxed)));
-        let directory = TemporaryDirectory { files: self.files(), path: path.into() };
+        let directory = TemporaryDirectory { files: Arc::clone(&self.states.files), path: path.into() };
         directory.files.create_directories(&directory.path)?;
         Ok(directory)
     }
@@ -145,12 +135,6 @@ impl Place {
     /// Makes the names of the files in the directory durable, because not every database does this itself.
     pub(super) fn sync(&self) -> io::Result<()> {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.path))
-    }
-}
-
-impl TemporaryDirectory {
-    pub(super) fn path(&self) -> &Path {
-        &self.path
     }
 }
 

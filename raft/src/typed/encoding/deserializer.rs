@@ -73,14 +73,11 @@ impl<'de> Deserializer<'de> {
         Ok(T::decode(&mut self.input)?)
     }
 
-    fn nested<T>(
-        &mut self,
-        level: Level,
-        read: impl FnOnce(&mut Self) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        self.depth.enter(level)?;
+    /// Reads the value inside a `Some` or a newtype struct.
+    fn wrapped<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        self.depth.enter(Level::Wrapper)?;
         let value = read(self);
-        self.depth.leave(level);
+        self.depth.leave(Level::Wrapper);
         value
     }
 
@@ -162,7 +159,7 @@ impl<'de> Deserializer<'de> {
 
     fn tagged<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         match Tag::tag(&mut self.input)? {
-            SOME_TAG => self.nested(Level::Wrapper, |inner| visitor.visit_some(inner)),
+            SOME_TAG => self.wrapped(|inner| visitor.visit_some(inner)),
             BYTE_LIST_TAG => {
                 let Bytes::<Cow<'_, [u8]>>(bytes) = self.take()?;
                 de::Deserializer::deserialize_any(SeqDeserializer::new(bytes.iter().copied()), visitor)
@@ -178,21 +175,6 @@ impl<'de> Deserializer<'de> {
         let add = |number: u128, digit: &u8| Some(number.checked_mul(256)? | u128::from(*digit));
         let number = digits.iter().try_fold(0, add).and_then(|number| number.try_into().ok());
         number.ok_or_else(|| Error::custom("a number has more than 128 bits"))
-    }
-
-    /// Reads the head of an option, and returns whether it is `Some`.
-    fn is_some(&mut self) -> Result<bool, Error> {
-        match self.peek()? {
-            marker::NULL => {
-                self.input.advance(1);
-                Ok(false)
-            }
-            // The other tags have a shorter head, and belong to the value inside.
-            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => {
-                Err(Error::custom("a tag is not known"))
-            }
-            _ => Ok(true),
-        }
     }
 
     pub(super) fn skip(&mut self) -> Result<(), Error> {
@@ -285,15 +267,21 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.is_some()? {
-            self.nested(Level::Wrapper, |inner| visitor.visit_some(inner))
-        } else {
-            visitor.visit_none()
+        match self.peek()? {
+            marker::NULL => {
+                self.input.advance(1);
+                visitor.visit_none()
+            }
+            // The other tags have a shorter head, and belong to the value inside.
+            SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => {
+                Err(Error::custom("a tag is not known"))
+            }
+            _ => self.wrapped(|inner| visitor.visit_some(inner)),
         }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        self.nested(Level::Wrapper, |inner| visitor.visit_newtype_struct(inner))
+        self.wrapped(|inner| visitor.visit_newtype_struct(inner))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(self, _: &str, _: &[&str], visitor: V) -> Result<V::Value, Error> {

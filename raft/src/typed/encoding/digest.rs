@@ -240,6 +240,10 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
         Ok(())
     }
 
+    fn add_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add_unordered(START, value)
+    }
+
     fn add_unnamed<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.hasher.note_field::<T>(START);
         self.add_ordered(value)
@@ -398,7 +402,7 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
     }
 }
 
-/// Implements serde's traits for tuples and structs, which differ only in their names.
+/// Implements serde's traits for sequences, tuples and structs, which differ only in their names.
 macro_rules! fields {
     ($($trait:ident::$method:ident($($name:ident)?) => $add:ident, $kind:ident;)*) => {$(
         impl<const IS_EXACT: bool> ser::$trait for Parts<'_, IS_EXACT> {
@@ -418,25 +422,12 @@ macro_rules! fields {
 }
 
 fields! {
+    SerializeSeq::serialize_element() => add_element, List;
     SerializeTuple::serialize_element() => add_unnamed, List;
     SerializeTupleStruct::serialize_field() => add_unnamed, List;
     SerializeTupleVariant::serialize_field() => add_unnamed, List;
     SerializeStruct::serialize_field(name) => add_named, Map;
     SerializeStructVariant::serialize_field(name) => add_named, Map;
-}
-
-impl<const IS_EXACT: bool> ser::SerializeSeq for Parts<'_, IS_EXACT> {
-    type Ok = ();
-    type Error = Error;
-
-    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        self.add_unordered(START, value)
-    }
-
-    fn end(self) -> Result<(), Error> {
-        self.finish(Kind::List);
-        Ok(())
-    }
 }
 
 impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {

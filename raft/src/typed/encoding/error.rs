@@ -60,19 +60,11 @@ pub enum EncodingError {
 
 quorate_consensus::debug_as_display!(EncodingError);
 
-/// The error of the serializers and the deserializer. Boxed, because each of their many calls returns it.
+/// The error of the serializers and the deserializer: that of a snapshot's stream, or an [`EncodingError`] in an
+/// [`io::Error`]. Either takes only one word, which matters because each of their many calls returns it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub(in crate::typed) struct Error(Box<Cause>);
-
-#[derive(Debug, thiserror::Error)]
-enum Cause {
-    #[error(transparent)]
-    Encoding(EncodingError),
-    /// Only the stream of a snapshot can fail this way.
-    #[error(transparent)]
-    Io(io::Error),
-}
+pub(in crate::typed) struct Error(#[from] io::Error);
 
 /// Returns `message` as the text of an [`EncodingError`].
 pub(super) fn reason(message: impl Display) -> Arc<str> {
@@ -82,33 +74,20 @@ pub(super) fn reason(message: impl Display) -> Arc<str> {
 impl From<EncodingError> for Error {
     #[cold]
     fn from(error: EncodingError) -> Self {
-        Self(Box::new(Cause::Encoding(error)))
-    }
-}
-
-impl From<io::Error> for Error {
-    #[cold]
-    fn from(error: io::Error) -> Self {
-        Self(Box::new(Cause::Io(error)))
+        Self(io::Error::other(error))
     }
 }
 
 impl From<Error> for EncodingError {
     fn from(error: Error) -> Self {
-        match *error.0 {
-            Cause::Encoding(error) => error,
-            Cause::Io(error) => Self::OtherType(reason(error)),
-        }
+        error.0.downcast().unwrap_or_else(|error| Self::OtherType(reason(error)))
     }
 }
 
 impl From<Error> for io::Error {
     /// Returns the original error of a stream. The storage needs it to tell a full disk from a broken one.
     fn from(error: Error) -> Self {
-        match *error.0 {
-            Cause::Encoding(error) => Self::other(error),
-            Cause::Io(error) => error,
-        }
+        error.0
     }
 }
 

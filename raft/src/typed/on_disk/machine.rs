@@ -3,10 +3,11 @@
 use std::{
     any::{Any, type_name},
     io::{self, Read},
+    sync::Arc,
     time::Duration,
 };
 
-use super::{DatabaseError, OnDisk, OnDiskStateMachine, journal::Journal, snapshot::Format};
+use super::{DatabaseError, OnDisk, OnDiskStateMachine, journal::Journal, snapshot::read_format};
 use crate::{
     consensus::SnapshotWriter,
     sessions::Reply,
@@ -38,7 +39,7 @@ pub(super) struct OnDiskAdapter<D> {
 impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     pub(super) fn open(open: OnDisk<D>, place: Place) -> Result<Self, DatabaseError> {
         place.enter()?;
-        let state = Some((open.open)(place.path())?);
+        let state = Some(open.open(&place.path)?);
         Ok(Self { open, place, state, journal: Journal::default(), is_unfinished: false, may_reject: false })
     }
 
@@ -74,7 +75,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         self.journal = journal;
         if records.is_empty() {
             // The directory may contain a part of a snapshot that was not restored completely.
-            self.replace(|open, place| (open.open)(place.path()))?;
+            self.replace(|open, place| open.open(&place.path))?;
         }
         Ok(records)
     }
@@ -143,9 +144,9 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         let (open, place) = (self.open.clone(), self.place.clone());
         Box::new(move |output| {
             let directory = place.temporary_directory()?;
-            let (open, files, path) = (open.clone(), place.files(), directory.path().to_owned());
+            let (open, files, path) = (open.clone(), Arc::clone(&directory.files), directory.path.clone());
             let restore = move |input: &mut dyn Read| {
-                Format::read(input)?.restore(&open, &*files, &path, input).map(drop)
+                open.restore(read_format(input)?, &*files, &path, input).map(drop)
             };
             write_and_verify(output, &write, restore)?.map_err(|error| {
                 io::Error::other(format!(
@@ -158,8 +159,8 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
 
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
         // Keep the old state if the snapshot belongs to a state in memory.
-        let format = Format::read(input).map_err(RestoreError::new)?;
-        self.replace(|open, place| format.restore(open, &*place.files(), place.path(), input))
+        let format = read_format(input).map_err(RestoreError::new)?;
+        self.replace(|open, place| open.restore(format, &*place.states.files, &place.path, input))
             .map_err(RestoreError::new)
     }
 }

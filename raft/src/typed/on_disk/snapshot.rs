@@ -97,38 +97,30 @@ impl DatabaseSnapshot {
     }
 }
 
-/// The kind of a snapshot that is being read.
-#[derive(Clone, Copy)]
-pub(super) enum Format {
-    Stream,
-    Files,
+/// Reads the first byte of a snapshot, which tells its format.
+pub(super) fn read_format(input: &mut dyn Read) -> Result<u8, DatabaseError> {
+    let mut format = [0];
+    input.read_exact(&mut format)?;
+    match format {
+        [format @ (STREAM | FILES)] => Ok(format),
+        _ => Err("it is not the snapshot of a state on disk".into()),
+    }
 }
 
-impl Format {
-    /// Reads the first byte of a snapshot.
-    pub(super) fn read(input: &mut dyn Read) -> Result<Self, DatabaseError> {
-        let mut format = [0];
-        input.read_exact(&mut format)?;
-        match format {
-            [STREAM] => Ok(Self::Stream),
-            [FILES] => Ok(Self::Files),
-            _ => Err("it is not the snapshot of a state on disk".into()),
-        }
-    }
-
-    /// Reads the rest of the snapshot, and creates its state in the empty `directory`.
-    pub(super) fn restore<D: OnDiskStateMachine>(
-        self,
-        open: &OnDisk<D>,
+impl<D: OnDiskStateMachine> OnDisk<D> {
+    /// Reads the rest of a snapshot with this [format](read_format), and creates its state in the empty `directory`.
+    pub(super) fn restore(
+        &self,
+        format: u8,
         files: &dyn FileSystem,
         directory: &Path,
         input: &mut dyn Read,
     ) -> Result<D, DatabaseError> {
-        if matches!(self, Self::Files) {
+        if format == FILES {
             (0..read_number(input)?).try_for_each(|_| restore_file(files, directory, input))?;
-            return (open.open)(directory);
+            return self.open(directory);
         }
-        let mut state = (open.open)(directory)?;
+        let mut state = self.open(directory)?;
         state.restore(input)?;
         Ok(state)
     }
