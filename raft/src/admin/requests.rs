@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Write},
+    io::Write,
     sync::Arc,
     time::Duration,
 };
@@ -21,7 +21,7 @@ use crate::{
     runtime::{Completion, Outcome, RefusalReason},
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
     typed::CallError,
-    util::backoff::Backoff,
+    util::{backoff::Backoff, tap::Tap},
 };
 
 /// An operation that a server has begun fails if for this time no server that knows a leader has responded. This is
@@ -149,19 +149,18 @@ impl Admin {
         let (begin, mut pauses, mut is_running) =
             (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0), resumes);
         loop {
-            let (completion, ticket) = Completion::ticket();
-            let rest = limit.saturating_sub(begin.elapsed());
-            match &self.link {
-                Link::Local(local) => completion
-                    .complete(Outcome::Applied(Ok(block_on(Arc::clone(local).serve(request.clone()))))),
+            let outcome = match &self.link {
+                Link::Local(local) => Ok(block_on(Arc::clone(local).serve(request.clone()))),
                 Link::Remote(router) => {
+                    let ((completion, ticket), rest) =
+                        (Completion::ticket(), limit.saturating_sub(begin.elapsed()));
                     router.send(request, Box::new(|it| completion.complete(Outcome::Applied(it))));
+                    block_on_timeout(ticket, rest)
+                        .and_then(Outcome::applied)
+                        .unwrap_or(Err(CallError::UNANSWERED))
                 }
-            }
-            match block_on_timeout(ticket, rest)
-                .and_then(Outcome::applied)
-                .unwrap_or(Err(CallError::UNANSWERED))
-            {
+            };
+            match outcome {
                 Ok(Response::Failed(reason)) => return refused(reason),
                 // A router goes on to another server after this response.
                 Ok(Response::Refused { reason: RefusalReason::Stopped, .. }) => {
@@ -245,44 +244,29 @@ impl Admin {
             vec![String::new(); 2]
         };
         blocked_on.set("the backup waits until each group has a leader");
-        let mut output =
-            Counted { output: open().or_else(|error| refused(error.to_string()))?, bytes: 0, blocked_on };
+        let (mut output, mut bytes) = (open().or_else(|error| refused(error.to_string()))?, 0);
+        let mut show_progress = |written: &[u8]| {
+            bytes += written.len();
+            blocked_on.set(format!("the backup has written {} MiB", bytes >> 20));
+            Ok(())
+        };
         let mut written = Err("no server can be reached".to_owned());
         for address in addresses {
+            let mut counted = Tap { output: &mut output, on_written: &mut show_progress };
             let copied = match &self.link {
-                Link::Local(local) => local.write_backup(&mut output),
+                Link::Local(local) => local.write_backup(&mut counted),
                 Link::Remote(_) => {
                     let download = self.pool.to(&address).download(&AdminRequest::Backup.into());
-                    download.map_err(Into::into).and_then(|download| backup::copy(download, &mut output))
+                    download.map_err(Into::into).and_then(|download| backup::copy(download, &mut counted))
                 }
             };
             let is_final = address.is_empty() && !matches!(copied, Err(CopyError::Source(_)));
             written = copied.map_err(|error| error.to_string());
-            if written.is_ok() || is_final || !output.output.rewind() {
+            if written.is_ok() || is_final || !output.rewind() {
                 break;
             }
         }
-        output.output.finish(written).or_else(|error| refused(error.to_string()))
-    }
-}
-
-/// Tells the caller of a backup how far it is.
-struct Counted<'a> {
-    output: Output,
-    bytes: usize,
-    blocked_on: &'a BlockedOn,
-}
-
-impl Write for Counted<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.output.write(bytes)?;
-        self.bytes += written;
-        self.blocked_on.set(format!("the backup has written {} MiB", self.bytes >> 20));
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
+        output.finish(written).or_else(|error| refused(error.to_string()))
     }
 }
 

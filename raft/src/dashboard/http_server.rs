@@ -17,7 +17,10 @@ use mio::{
     net::{TcpListener, TcpStream},
 };
 
-use super::http::{self, REQUEST_BYTES_MAX, Request, Response};
+use super::{
+    http::{self, REQUEST_BYTES_MAX},
+    pages::Pages,
+};
 
 /// The maximum number of connections. A browser needs one or two.
 const CONNECTIONS_MAX: usize = 64;
@@ -28,8 +31,8 @@ const DRAINED_MAX: usize = 16;
 /// The time in which a request must be complete, and in which the browser must accept more of the response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the thread closes connections that have lasted too long, and calls `round`.
-pub(super) const ROUND: Duration = Duration::from_secs(1);
+/// How often the thread closes connections that have lasted too long, and calls [`Pages::round`].
+const ROUND: Duration = Duration::from_secs(1);
 
 const LISTENER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
@@ -63,15 +66,11 @@ impl HttpServer {
         Ok((Self { poll, listener, connections: BTreeMap::new(), next_number: 0 }, waker))
     }
 
-    /// Answers requests until the waker is called. `round` is called about once a second.
+    /// Answers requests until the waker is called.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot wait for connections.
-    pub(super) fn serve(
-        mut self,
-        mut answer: impl FnMut(&Request) -> Response,
-        mut round: impl FnMut(),
-    ) -> io::Result<()> {
+    pub(super) fn serve(mut self, mut pages: Pages) -> io::Result<()> {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
         let mut next_round = Instant::now();
         loop {
@@ -82,7 +81,7 @@ impl HttpServer {
                 // An earlier attempt may have failed because no file descriptor was free. The system does not report
                 // that connection again.
                 self.accept();
-                round();
+                pages.round();
             }
             match self.poll.poll(&mut events, Some(next_round - Instant::now())) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
@@ -92,7 +91,7 @@ impl HttpServer {
                 match event.token() {
                     WAKER => return Ok(()),
                     LISTENER => self.accept(),
-                    Token(number) => self.attend(number, &mut answer),
+                    Token(number) => self.attend(number, &mut pages),
                 }
             }
         }
@@ -114,9 +113,10 @@ impl HttpServer {
     }
 
     /// Continues a connection as far as possible without blocking. An error closes only this connection.
-    fn attend(&mut self, number: usize, answer: &mut impl FnMut(&Request) -> Response) {
+    fn attend(&mut self, number: usize, pages: &mut Pages) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
-        match connection.go_on(answer) {
+        match connection.go_on(pages) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.attend(number, pages),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Ok(()) | Err(_) => drop(self.connections.remove(&number)),
         }
@@ -124,11 +124,12 @@ impl HttpServer {
 }
 
 impl Connection {
-    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block.
-    fn go_on(&mut self, answer: &mut impl FnMut(&Request) -> Response) -> io::Result<()> {
+    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block, or a signal has
+    /// interrupted it. The next call continues where this one has stopped.
+    fn go_on(&mut self, pages: &mut Pages) -> io::Result<()> {
         let mut piece = [0; 2 << 10];
         while self.response.is_none() {
-            let length = retry(|| self.stream.read(&mut piece))?;
+            let length = self.stream.read(&mut piece)?;
             if length == 0 {
                 return Ok(());
             }
@@ -136,12 +137,12 @@ impl Connection {
             self.request.truncate(REQUEST_BYTES_MAX);
             self.response = match http::parse(&self.request) {
                 Ok(None) => None,
-                Ok(Some(request)) => Some(answer(&request).encode(request.is_head)),
+                Ok(Some(request)) => Some(pages.answer(&request).encode(request.is_head)),
                 Err(refusal) => Some(refusal.encode(false)),
             };
         }
         while let Some(rest) = self.response.as_mut().filter(|rest| !rest.is_empty()) {
-            let length = retry(|| self.stream.write(rest))?;
+            let length = self.stream.write(rest)?;
             rest.advance(length);
             self.since = Instant::now();
             if rest.is_empty() {
@@ -152,20 +153,10 @@ impl Connection {
         }
         // Limit the number of reads, in case the browser never stops sending.
         for _ in 0..DRAINED_MAX {
-            if retry(|| self.stream.read(&mut piece))? == 0 {
+            if self.stream.read(&mut piece)? == 0 {
                 break;
             }
         }
         Ok(())
-    }
-}
-
-/// Repeats a system call that was interrupted by a signal.
-fn retry<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    loop {
-        match attempt() {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            result => return result,
-        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`ServerBuilder::dashboard`](crate::ServerBuilder::dashboard) describes the page. A separate thread serves it:
 //!
-//! - [`connections`] handles the connections of the browsers, and [`http`] parses their requests.
+//! - [`http_server`] handles the connections of the browsers, and [`http`] parses their requests.
 //! - [`pages`] selects the page for a request, and checks who may read it.
 //! - [`view`] has the data of the page, from the status that the server has last collected. [`history`] computes the plots.
 
@@ -15,7 +15,6 @@ mod view;
 use std::{
     io,
     net::{SocketAddr, TcpListener},
-    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     thread,
 };
@@ -23,7 +22,7 @@ use std::{
 use mio::Waker;
 use slog::{Logger, error, warn};
 
-use self::{http::Response, http_server::HttpServer, pages::Pages};
+use self::{http_server::HttpServer, pages::Pages};
 use crate::cluster::Cluster;
 
 /// A running dashboard. Dropping it stops it.
@@ -44,16 +43,9 @@ impl Dashboard {
             );
         }
         let (connections, waker) = HttpServer::new(listener)?;
-        let pages = parking_lot::Mutex::new(Pages::new(cluster));
+        let pages = Pages::new(cluster);
         let serve = move || {
-            // Programs can add their own metrics, and that code may panic.
-            let answer = |request: &http::Request| {
-                let answered = catch_unwind(AssertUnwindSafe(|| pages.lock().answer(request)));
-                answered.unwrap_or_else(|_| {
-                    Response::text("500 Internal Server Error", "An internal error has occurred (panic).\n")
-                })
-            };
-            if let Err(error) = connections.serve(answer, || pages.lock().round()) {
+            if let Err(error) = connections.serve(pages) {
                 error!(
                     logger,
                     "the dashboard has stopped, because waiting for connections has failed: {error}; restart this \

@@ -1,6 +1,12 @@
 //! Selects the page for a request, and checks who may read it.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -45,6 +51,13 @@ impl Pages {
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
+        // Programs can add their own metrics, and that code may panic.
+        catch_unwind(AssertUnwindSafe(|| self.select(request))).unwrap_or_else(|_| {
+            Response::text("500 Internal Server Error", "An internal error has occurred (panic).\n")
+        })
+    }
+
+    fn select(&mut self, request: &Request) -> Response {
         // Load balancers use any host name, and the names of conditions give nothing away.
         match request.path.as_str() {
             "/livez" => return probe(self.cluster.server_status().liveness_failures()),

@@ -45,6 +45,7 @@ const IDLE_TICKS: u64 = 40;
 const OVERLOAD_TICKS: u64 = 20;
 
 /// What all connections of a server share.
+#[derive(Default)]
 pub(crate) struct AdmissionControl {
     max_bytes: usize,
     /// The window for commands.
@@ -144,19 +145,10 @@ impl AdmissionControl {
         max_client_commands: usize,
         max_pending_requests: usize,
     ) -> Arc<Self> {
-        let (bytes, in_flight, throttles, forbidden) = Default::default();
         // If the windows could fill the queues of a node, it would refuse the requests of modest clients.
         let max_commands = max_client_commands.min(max_pending_requests / 2).max(1);
         let max_reads = READS_MAX.min(max_pending_requests / 4).max(1);
-        Arc::new(Self {
-            max_bytes: max_client_bytes,
-            max_commands,
-            max_reads,
-            bytes,
-            in_flight,
-            throttles,
-            forbidden,
-        })
+        Arc::new(Self { max_bytes: max_client_bytes, max_commands, max_reads, ..Self::default() })
     }
 
     /// Returns the account for the bytes of a new connection.

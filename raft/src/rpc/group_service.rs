@@ -62,7 +62,6 @@ pub(super) fn serve(
     forwarder: Option<&Arc<Forwarder>>,
     max_bytes: usize,
 ) -> Serving {
-    let service = |replica| GroupService { cluster: Arc::clone(cluster), replica, max_bytes };
     let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
     match (request, cluster.replica(group)) {
         (GroupRequest::Routing, _) | (GroupRequest::AwaitLeader, None) => {
@@ -84,61 +83,59 @@ pub(super) fn serve(
         }
 
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
-            let service = service(replica);
-            Serving::queued((group, RequestKind::Command), commands.len(), |permit| {
-                service.propose(commands, permit)
+            let cluster = Arc::clone(cluster);
+            Serving::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
+                Serving::Ready(propose(&cluster, &replica, commands, &permit, max_bytes).await)
             })
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
-            let (options, watch_end) = (
-                ReadOptions { consistency, in_background },
-                is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT),
-            );
-            PendingRead { service: service(replica), reads, options, watch_end }.queue()
+            let watch_end = is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT);
+            let options = ReadOptions { consistency, in_background };
+            PendingRead { cluster: Arc::clone(cluster), replica, max_bytes, reads, options, watch_end }
+                .queue()
         }
     }
 }
 
-/// Serves one request with a replica.
-struct GroupService {
+/// A batch of reads, or a watch between its checks.
+struct PendingRead {
     cluster: Arc<Cluster>,
     replica: Arc<Replica>,
     max_bytes: usize,
-}
-
-/// A batch of reads, or a watch between its checks.
-struct PendingRead {
-    service: GroupService,
     reads: Vec<Read>,
     options: ReadOptions,
     /// If this is a watch, when it is answered although nothing has changed.
     watch_end: Option<Instant>,
 }
 
-impl GroupService {
-    /// Proposes the commands at once, unless the server's window is smaller than a batch.
-    async fn propose(self, mut commands: Vec<Bytes>, permit: Arc<Permit>) -> Serving {
-        let mut replies = Vec::new();
-        while !commands.is_empty() {
-            let rest = commands.split_off(commands.len().min(permit.control.narrow_window()));
-            let ticket = self.replica.propose(std::mem::replace(&mut commands, rest));
-            let outcome = charged(ticket, Response::Applied, &permit, self.max_bytes).await;
-            match self.cluster.response_of(outcome, |response| response) {
-                Response::Applied(mut part) => replies.append(&mut part),
-                failure if replies.is_empty() => return Serving::Ready(failure),
-                _ => break,
-            }
+/// Proposes the commands at once, unless the server's window is smaller than a batch.
+async fn propose(
+    cluster: &Cluster,
+    replica: &Replica,
+    mut commands: Vec<Bytes>,
+    permit: &Arc<Permit>,
+    max_bytes: usize,
+) -> Response {
+    let mut replies = Vec::new();
+    while !commands.is_empty() {
+        let rest = commands.split_off(commands.len().min(permit.control.narrow_window()));
+        let ticket = replica.propose(std::mem::replace(&mut commands, rest));
+        let outcome = charged(ticket, Response::Applied, permit, max_bytes).await;
+        match cluster.response_of(outcome, |response| response) {
+            Response::Applied(mut part) => replies.append(&mut part),
+            failure if replies.is_empty() => return failure,
+            _ => break,
         }
-        Serving::Ready(Response::Applied(replies))
     }
+    Response::Applied(replies)
 }
 
 impl PendingRead {
     fn queue(self) -> Serving {
         let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
         let queued = Instant::now();
-        Serving::queued((self.service.replica.group, kind), self.reads.len(), move |permit| {
+        Serving::queued((self.replica.group, kind), self.reads.len(), move |permit| {
             self.attempt(queued, permit)
         })
     }
@@ -147,7 +144,7 @@ impl PendingRead {
         if queued.elapsed() >= READ_START_TIMEOUT {
             return Serving::Ready(busy(&permit));
         }
-        let GroupService { cluster, replica, max_bytes } = &self.service;
+        let Self { cluster, replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
         // If the connection is closed meanwhile, the reads do not run.
         let (own, max_bytes) = (Arc::downgrade(&permit), max_bytes.saturating_sub(HEAD_BYTES));
@@ -159,12 +156,7 @@ impl PendingRead {
             let permit = own.upgrade().filter(|permit| permit.begin_read() && is_due(permit));
             permit.map_or(Vec::new(), |permit| evaluate(&reads, state, &permit, max_bytes))
         };
-        let mut deadline = ReadDeadline::new(replica, self.options.consistency);
-        // This needs no timer, because the connection polls its requests in each tick.
-        let cancelled =
-            poll_fn(
-                |_| if deadline.has_passed() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending },
-            );
+        let cancelled = cancel_if_late(replica, self.options.consistency, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
             Some(refused) => return Serving::Ready(cluster.response_of(refused, |_| Response::Unknown)),
@@ -184,48 +176,38 @@ impl PendingRead {
     async fn await_change(self, change: NextChange, end: Instant) -> Serving {
         match timeout(end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
-            Some(refused) => {
-                Serving::Ready(self.service.cluster.response_of(refused, |()| Response::Unknown))
-            }
+            Some(refused) => Serving::Ready(self.cluster.response_of(refused, |()| Response::Unknown)),
             None => self.answer(vec![ReadResult::Unchanged]),
         }
     }
 
     fn answer(&self, results: Vec<ReadResult>) -> Serving {
-        Serving::Ready(Response::Read { results, index: self.service.replica.node.last_applied().0 })
+        Serving::Ready(Response::Read { results, index: self.replica.node.last_applied().0 })
     }
 }
 
-/// Decides when a read that has not begun is refused.
-struct ReadDeadline<'a> {
-    replica: &'a Replica,
-    needs_leader: bool,
-    begun: Instant,
-    /// When the timeout begins, and the last entry that the replica had applied then.
-    progress: (Instant, LogIndex),
-    /// The commit index soon after the read has arrived. The read waits for these entries.
-    backlog: Option<LogIndex>,
-}
-
-impl<'a> ReadDeadline<'a> {
-    fn new(replica: &'a Replica, consistency: Consistency) -> Self {
-        let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
-        let begun = Instant::now();
-        Self { replica, needs_leader, begun, progress: (begun, LogIndex::ZERO), backlog: None }
-    }
-
-    fn has_passed(&mut self) -> bool {
-        if self.needs_leader && self.begun.elapsed() >= NO_LEADER_TIMEOUT {
-            let (core, applied) = (self.replica.node.status().core, self.replica.node.last_applied());
+/// Cancels a read that has not begun in time, and is ready then. This needs no timer, because the connection polls its
+/// requests in each tick.
+fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) -> impl Future<Output = ()> {
+    let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
+    let begun = Instant::now();
+    // When the timeout begins, and the last entry that the replica had applied then.
+    let (mut since, mut applied_before) = (begun, LogIndex::ZERO);
+    // The commit index soon after the read has arrived. The read waits for these entries.
+    let mut backlog = None;
+    let mut is_late = move || {
+        if needs_leader && begun.elapsed() >= NO_LEADER_TIMEOUT {
+            let (core, applied) = (replica.node.status().core, replica.node.last_applied());
             let Some(leader) = core.leader else { return true };
             // Expensive commands are as slow on every other server. If the leader gave up too, no read would ever be answered.
-            let backlog = *self.backlog.get_or_insert(core.hard_state.commit);
-            if leader == core.id && self.progress.1 < applied.min(backlog) {
-                self.progress = (Instant::now(), applied);
+            let backlog = *backlog.get_or_insert(core.hard_state.commit);
+            if leader == core.id && applied_before < applied.min(backlog) {
+                (since, applied_before) = (Instant::now(), applied);
             }
         }
-        self.progress.0.elapsed() >= READ_START_TIMEOUT
-    }
+        since.elapsed() >= READ_START_TIMEOUT
+    };
+    poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }
 
 /// Returns the results of as many of the first reads as there are time and room for.

@@ -25,7 +25,15 @@ impl Wakeups {
 
     pub(super) fn waker(self: &Arc<Self>, connection: usize, request: u64) -> Waker {
         let wakeups = Arc::clone(self);
-        waker_of(move || wakeups.wake_request((connection, request)))
+        waker_of(move || {
+            let mut requests = wakeups.requests.lock();
+            requests.push((connection, request));
+            // Only the first one must wake the thread, which then takes all.
+            if requests.len() == 1 {
+                drop(requests);
+                wakeups.wake_thread();
+            }
+        })
     }
 
     /// Moves the requests that were woken since the last call to `requests`.
@@ -36,17 +44,5 @@ impl Wakeups {
     pub(super) fn wake_thread(&self) {
         // This fails only if the thread has ended, which needs no handling.
         let _ended = self.thread.wake();
-    }
-
-    fn wake_request(&self, request: (usize, u64)) {
-        let is_first = {
-            let mut requests = self.requests.lock();
-            requests.push(request);
-            requests.len() == 1
-        };
-        // Only the first one must wake the thread, which then takes all.
-        if is_first {
-            self.wake_thread();
-        }
     }
 }

@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 
 use crate::{
     env::thread,
-    util::pipe::{PipeWriter, pipe},
+    util::{pipe::pipe, tap::Tap},
 };
 
 /// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another thread. So the
@@ -21,7 +21,7 @@ pub(super) fn write_and_verify<T: Send + 'static, E: Send + 'static>(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     verify: impl FnOnce(&mut dyn Read) -> Result<T, E> + Send + 'static,
 ) -> io::Result<Result<T, E>> {
-    let (pipe, mut source) = pipe();
+    let (mut pipe, mut source) = pipe();
     let verify = move || {
         let verified = verify(&mut source)?;
         // A reader need not read to the end, and writing must continue without it. This pipe never fails.
@@ -29,29 +29,11 @@ pub(super) fn write_and_verify<T: Send + 'static, E: Send + 'static>(
         Ok(verified)
     };
     let verifier = thread::JoinGuard::new(thread::spawn("quorate-verify", verify)?);
-    let mut tee = Tee { output, pipe, has_verifier_failed: false };
-    let written = write(&mut tee);
-    let has_verifier_failed = tee.has_verifier_failed;
-    drop(tee);
+    let mut has_verifier_failed = false;
+    let failed = &mut has_verifier_failed;
+    // The closure owns the pipe. So that is closed before the verifier is joined, even if `write` panics.
+    let on_written = move |bytes: &[u8]| pipe.write_all(bytes).inspect_err(|_| *failed = true);
+    let written = write(&mut Tap { output, on_written });
     let verified = verifier.join().ok_or_else(|| io::Error::other("reading the state back has panicked"));
     if has_verifier_failed { verified } else { written.and(verified) }
-}
-
-/// Passes the same bytes to the output and to the verifier.
-struct Tee<'a> {
-    output: &'a mut dyn Write,
-    pipe: PipeWriter,
-    has_verifier_failed: bool,
-}
-
-impl Write for Tee<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.output.write(bytes)?;
-        self.pipe.write_all(&bytes[..written]).inspect_err(|_| self.has_verifier_failed = true)?;
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.output.flush()
-    }
 }

@@ -9,6 +9,7 @@ pub(crate) mod latch;
 pub(crate) mod notifier;
 pub(crate) mod pipe;
 pub(crate) mod resource_errors;
+pub(crate) mod tap;
 
 /// Returns a duration in whole milliseconds.
 pub(crate) fn millis(duration: std::time::Duration) -> u64 {
