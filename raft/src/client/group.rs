@@ -176,7 +176,8 @@ impl<S: State> Group<S> {
         };
         match typed::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
             Ok(command) => self.write(command, decode),
-            Err(error) => Pending::new(CallError::from(error)),
+            // Nothing is sent, so this ends like a query that cannot be encoded.
+            Err(error) => Reader::start(self, |_| async { Err(error.into()) }),
         }
     }
 

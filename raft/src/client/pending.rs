@@ -50,17 +50,6 @@ impl<T, E> Pending<T, E> {
     }
 }
 
-/// A request that has failed before it was sent.
-impl<T> Progress<T, Self> for CallError {
-    fn wait(&mut self, _timeout: Duration) -> Result<T, Self> {
-        Err(self.clone())
-    }
-
-    fn poll(&mut self, _context: &mut Context<'_>) -> Poll<Result<T, Self>> {
-        Poll::Ready(Err(self.clone()))
-    }
-}
-
 impl<T, E> Future for Pending<T, E> {
     type Output = Result<T, E>;
 

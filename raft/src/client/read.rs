@@ -16,10 +16,10 @@ use super::{
     pending::{Pending, Progress},
     queries::send_alone,
     route::{Destination, GroupRoute},
-    session::{PAUSE, Route as _},
+    session::Route as _,
 };
 use crate::{
-    env::{self, sync::Mutex, thread},
+    env::{sync::Mutex, thread},
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
     runtime::{Consistency, Outcome},
@@ -39,9 +39,10 @@ const FETCH_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
     options: ReadOptions,
-    from_followers: bool,
-    /// Whether the replica reads on the thread of its state, one read after the other. Only then does a batch delay none.
-    is_serial: bool,
+    preference: Preference,
+    /// Whether queries go in batches. That needs a leader which reads on the thread of its state, one read after the other.
+    /// Only then does a batch delay none.
+    batches_queries: bool,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
     last_error: Mutex<Option<CallError>>,
 }
@@ -58,11 +59,18 @@ impl Reader {
     where
         F: Future<Output = ClosureResult<T>> + Send + 'static,
     {
+        // A read that any replica can serve goes to the nearest one.
+        let preference = match group.reads.consistency {
+            Consistency::Linearizable | Consistency::Lease if !group.reads_from_followers => {
+                Preference::Leader
+            }
+            _ => Preference::First,
+        };
         let reader = Arc::new(Self {
             route: Arc::clone(&group.route),
             options: group.reads,
-            from_followers: group.reads_from_followers,
-            is_serial: !group.reads.in_background && !S::IS_ON_DISK,
+            preference,
+            batches_queries: preference == Preference::Leader && !group.reads.in_background && !S::IS_ON_DISK,
             last_error: Mutex::new(None),
         });
         let mut future: BoxFuture<_> = Box::pin(run(Arc::clone(&reader)));
@@ -191,22 +199,15 @@ impl Reader {
         loop {
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
             let options = ReadOptions { consistency: open.consistency, ..self.options };
-            let outcome = match route.destination(self.preference()) {
+            let outcome = match route.destination(self.preference) {
                 Ok(Destination::Local(replica)) => local(replica, options).await.into_result(),
                 Ok(Destination::Remote(router)) => {
-                    let is_batched = self.is_serial
-                        && self.preference() == Preference::Leader
-                        && matches!(read, Read::Query(_));
-                    let ticket = if is_batched {
+                    let ticket = if self.batches_queries && matches!(read, Read::Query(_)) {
                         route.queries.push(router, read.clone(), options)
                     } else {
                         send_alone(router, read.clone(), options)
                     };
-                    ticket
-                        .await
-                        .into_result()
-                        .and_then(|served| served)
-                        .map(|(result, index)| (remote(result), index))
+                    ticket.await.into_result().flatten().map(|(result, index)| (remote(result), index))
                 }
                 Err(error) => Err(error),
             };
@@ -217,19 +218,9 @@ impl Reader {
                 }
                 Err(CallError::Unknown(_)) => self.set_error(CallError::unreachable()),
                 Err(error) if route.is_retryable(&error) => self.set_error(error),
-                Err(error) => return Err(route.explain(error, self.preference())),
+                Err(error) => return Err(route.explain(error, self.preference)),
             }
-            sleep(pauses.get_or_insert_with(|| Backoff::new(PAUSE.0, PAUSE.1, env::random_u64())).next())
-                .await;
-        }
-    }
-
-    /// A read that any replica can serve goes to the nearest one.
-    fn preference(&self) -> Preference {
-        match self.options.consistency {
-            _ if self.from_followers => Preference::First,
-            Consistency::Linearizable | Consistency::Lease => Preference::Leader,
-            Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_) => Preference::First,
+            sleep(pauses.get_or_insert_with(Backoff::default).next()).await;
         }
     }
 
@@ -240,8 +231,8 @@ impl Reader {
     fn timeout_error(&self) -> CallError {
         let last_error = self.last_error.lock().clone();
         match last_error {
-            Some(error) => self.route.explain(error, self.preference()),
-            None => self.route.unreachable(self.preference()).unwrap_or(CallError::TimedOut),
+            Some(error) => self.route.explain(error, self.preference),
+            None => self.route.unreachable(self.preference).unwrap_or(CallError::TimedOut),
         }
     }
 }

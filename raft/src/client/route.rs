@@ -85,16 +85,13 @@ impl GroupRoute {
 
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other servers.
     pub(super) fn unreachable(&self, preference: Preference) -> Option<CallError> {
-        match self.destination(preference) {
-            Ok(Destination::Remote(router)) if router.is_group_unknown() => {
-                Some(CallError::NoGroup(self.target.name.as_str().into()))
-            }
-            Ok(Destination::Remote(router)) if router.is_unauthenticated() => {
-                Some(CallError::Unauthenticated(router.last_errors()))
-            }
-            Ok(Destination::Remote(router)) => Some(CallError::Unreachable(router.last_errors())),
-            Ok(Destination::Local(_)) | Err(_) => None,
+        let Ok(Destination::Remote(router)) = self.destination(preference) else { return None };
+        if router.is_group_unknown() {
+            return Some(CallError::NoGroup(self.target.name.as_str().into()));
         }
+        let error =
+            if router.is_unauthenticated() { CallError::Unauthenticated } else { CallError::Unreachable };
+        Some(error(router.last_errors()))
     }
 
     /// Adds what this route knows to the error of the last attempt of a request.
@@ -128,11 +125,12 @@ impl Route for GroupRoute {
         }
     }
 
-    fn await_leader(&self) -> Option<Ticket<()>> {
-        Some(match self.destination(Preference::Leader).ok()? {
-            Destination::Local(replica) => replica.read_barrier(),
-            Destination::Remote(router) => router.await_leader(),
-        })
+    fn await_leader(&self) -> Ticket<()> {
+        match self.destination(Preference::Leader) {
+            Ok(Destination::Local(replica)) => replica.read_barrier(),
+            Ok(Destination::Remote(router)) => router.await_leader(),
+            Err(_) => Ticket::refused(RefusalReason::Stopped),
+        }
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {

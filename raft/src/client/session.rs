@@ -31,13 +31,10 @@ use crate::{
     task::{block_on_timeout, wake_after},
     typed::CallError,
     util::{
-        backoff::Backoff,
+        backoff::{Backoff, RETRY_PAUSE},
         latch::{Ended, LatchGuard},
     },
 };
-
-/// The first and the longest pause. The first is shorter than an election, and long enough for a short overload to pass.
-pub(super) const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few messages.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
@@ -58,7 +55,7 @@ pub(super) trait Route: Send + Sync {
     fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies);
 
     /// Returns a ticket that is applied as soon as a quorum has confirmed a leader.
-    fn await_leader(&self) -> Option<Ticket<()>>;
+    fn await_leader(&self) -> Ticket<()>;
 
     /// Returns whether the same command may be accepted later, after it was refused with this error.
     fn is_retryable(&self, error: &CallError) -> bool;
@@ -98,6 +95,7 @@ struct SessionQueue {
     state: Mutex<SessionState>,
 }
 
+#[derive(Default)]
 struct SessionState {
     /// The session for new commands. The cluster may have ended it without this client's knowledge.
     id: Option<SessionId>,
@@ -155,21 +153,7 @@ impl Session {
         options: SessionOptions,
         barrier: Option<&CloseBarrier>,
     ) -> Self {
-        let state = Mutex::new(SessionState {
-            id: None,
-            is_opening: false,
-            is_dropped: false,
-            next_sequence: 1,
-            slots: BTreeMap::new(),
-            ready: BTreeSet::new(),
-            paused: BTreeSet::new(),
-            in_flight: 0,
-            is_sending: false,
-            has_timer: false,
-            awaits_leader: false,
-            short_pauses: 0,
-            backoff: Backoff::new(PAUSE.0, PAUSE.1, random_u64()),
-        });
+        let state = Mutex::new(SessionState { next_sequence: 1, ..SessionState::default() });
         let barrier =
             barrier.and_then(|barrier| barrier.token.as_ref()).map(Arc::downgrade).unwrap_or_default();
         Self(Arc::new(SessionQueue { route, options, barrier, state }))
@@ -198,12 +182,9 @@ impl Call {
             return result;
         }
         let (queue, sequence) = (Arc::clone(&self.queue), self.sequence);
-        queue
-            .state
-            .lock()
-            .slots
-            .entry(sequence)
-            .and_modify(|slot| slot.wait = Some((Instant::now(), timeout)));
+        if let Some(slot) = queue.state.lock().slots.get_mut(&sequence) {
+            slot.wait = Some((Instant::now(), timeout));
+        }
         block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
             queue.on_timeout(sequence);
             let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
@@ -227,7 +208,7 @@ impl Call {
                     continue;
                 }
             };
-            return Poll::Ready(match end.unwrap_or(CommandResult::UNDECIDED) {
+            return Poll::Ready(match end.unwrap_or(CommandResult::Final(Err(CallError::UNDECIDED))) {
                 CommandResult::Final(result) => {
                     self.stage = CallState::Ended(
                         result.as_ref().err().cloned().unwrap_or(CallError::AlreadyReturned),
@@ -256,10 +237,6 @@ impl Drop for Call {
             self.queue.send_due(state);
         }
     }
-}
-
-impl CommandResult {
-    const UNDECIDED: Self = Self::Final(Err(CallError::UNDECIDED));
 }
 
 /// Returns the error for a command that is refused, after an earlier attempt may have been applied.
@@ -348,8 +325,7 @@ impl SessionQueue {
         drop(callers);
         if awaits_leader {
             let queue = Arc::downgrade(self);
-            let elected =
-                self.route.await_leader().unwrap_or_else(|| Ticket::refused(RefusalReason::Stopped));
+            let elected = self.route.await_leader();
             elected
                 .on_done(move |elected| queue.upgrade().iter().for_each(|queue| queue.on_leader(&elected)));
         }
@@ -492,13 +468,11 @@ impl SessionState {
         use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
         let command = &mut self.slots.get_mut(&sequence)?.command;
         let end = match response {
-            Some(SessionResponse::Applied(reply)) => Some(CommandResult::Final(Ok(reply))),
-            Some(SessionResponse::Refused(ResponseDiscarded)) => {
-                Some(CommandResult::Final(Err(CallError::ReplyDiscarded)))
-            }
+            Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
+            Some(SessionResponse::Refused(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
             // The servers have forgotten whether they have applied it. In a new session, it could be applied again.
             Some(SessionResponse::Refused(Expired | Acknowledged)) if command.is_in_doubt => {
-                Some(CommandResult::UNDECIDED)
+                Some(Err(CallError::UNDECIDED))
             }
             Some(SessionResponse::Refused(Expired)) => {
                 let ended = command.session.take();
@@ -506,14 +480,14 @@ impl SessionState {
                 None
             }
             Some(SessionResponse::Refused(WindowFull)) => None,
-            Some(_) => Some(CommandResult::Final(Err(CallError::TypeMismatch))),
+            Some(_) => Some(Err(CallError::TypeMismatch)),
             None => {
                 command.is_in_doubt = true;
                 None
             }
         };
         self.paused.extend(end.is_none().then_some(sequence));
-        self.end(sequence, end.map(|end| |_| end)?)
+        self.end(sequence, end.map(|end| |_| CommandResult::Final(end))?)
     }
 
     /// Takes a command out of the queue, and tells its caller.
@@ -530,7 +504,7 @@ impl SessionState {
             };
             // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
             let is_too_late = refusal.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
-                !command.is_in_doubt && since.elapsed() + *took + PAUSE.0 > timeout
+                !command.is_in_doubt && since.elapsed() + *took + RETRY_PAUSE.0 > timeout
             });
             if caller.is_abandoned() {
                 self.slots.remove(&sequence);

@@ -16,6 +16,17 @@ pub(crate) struct Backoff {
     random: Pcg32,
 }
 
+/// The first and the longest pause between the attempts of a client's request. The first is shorter than an election, and long
+/// enough for a short overload to pass.
+pub(crate) const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+impl Default for Backoff {
+    /// Returns the [pauses of a client's request](RETRY_PAUSE), with a random seed.
+    fn default() -> Self {
+        Self::new(RETRY_PAUSE.0, RETRY_PAUSE.1, crate::env::random_u64())
+    }
+}
+
 impl Backoff {
     pub(crate) fn new(min: Duration, max: Duration, seed: u64) -> Self {
         Self { min, max, next: min, random: Pcg32::seed_from_u64(seed) }

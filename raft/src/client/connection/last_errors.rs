@@ -1,45 +1,43 @@
 //! The problems that a client has with the servers of its cluster.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
-/// The latest problem with each server. If no server can respond, the error contains all of them.
+/// The address of each server and its latest problem, in the order in which the problems have occurred.
+/// If no server can respond, the error contains all of them.
 #[derive(Clone, Default)]
-pub(super) struct LastErrors {
-    /// By the server's address. The numbers tell the order in which the problems have occurred.
-    errors: BTreeMap<String, (u64, String)>,
-    count: u64,
-}
+pub(super) struct LastErrors(Vec<(String, String)>);
 
 impl LastErrors {
     pub(super) fn record(&mut self, server: &str, error: impl Into<String>) {
-        self.count += 1;
-        self.errors.insert(server.to_owned(), (self.count, error.into()));
+        self.clear(server);
+        self.0.push((server.to_owned(), error.into()));
     }
 
     /// Removes the problem with this server, because the server works again.
     pub(super) fn clear(&mut self, server: &str) {
-        self.errors.remove(server);
+        self.0.retain(|(other, _)| other != server);
     }
 
     pub(super) fn contains(&self, error: &str) -> bool {
-        self.errors.values().any(|(_, other)| other == error)
+        self.0.iter().any(|(_, other)| other == error)
     }
 
     /// Returns a number that is the greater the more recently the server has failed, and 0 if it works.
-    pub(super) fn order_of(&self, server: &str) -> u64 {
-        self.errors.get(server).map_or(0, |(order, _)| *order)
+    pub(super) fn order_of(&self, server: &str) -> usize {
+        self.0.iter().position(|(other, _)| other == server).map_or(0, |place| place + 1)
     }
 }
 
 impl fmt::Display for LastErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.errors.is_empty() {
-            return f.write_str("no server has answered yet");
+        let mut errors = self.0.clone();
+        errors.sort();
+        let errors: Vec<_> = errors.iter().map(|(server, error)| format!("{server}: {error}")).collect();
+        if errors.is_empty() {
+            f.write_str("no server has answered yet")
+        } else {
+            f.write_str(&errors.join("; "))
         }
-        for (place, (server, (_, error))) in self.errors.iter().enumerate() {
-            write!(f, "{}{server}: {error}", if place > 0 { "; " } else { "" })?;
-        }
-        Ok(())
     }
 }
 

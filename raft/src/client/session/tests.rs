@@ -103,10 +103,10 @@ impl Route for Remote {
         on_replies(outcome);
     }
 
-    fn await_leader(&self) -> Option<Ticket<()>> {
+    fn await_leader(&self) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
         self.waiting.lock().push(completion);
-        Some(ticket)
+        ticket
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
