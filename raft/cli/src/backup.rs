@@ -5,10 +5,7 @@ use std::{
     path::Path,
 };
 
-use quorate::{
-    admin::AdminError,
-    recovery::{Backup, RecoveryError},
-};
+use quorate::recovery::{Backup, RecoveryError};
 
 use crate::{
     failure::Failure,
@@ -40,7 +37,7 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     let admin = options.admin()?;
     match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
         // Unlike other operations, this one ends with the command.
-        Err(Failure::Operation(AdminError::InProgress(obstacle))) => {
+        Err(Failure::InProgress(obstacle)) => {
             return Err(Failure::Failed(format!("the backup was given up at the --timeout ({obstacle})")));
         }
         end => end?,

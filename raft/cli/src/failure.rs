@@ -5,14 +5,23 @@ use std::{error::Error, io, process::ExitCode};
 use quorate::admin::AdminError;
 
 /// Why the command has failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    Operation(AdminError),
+    #[error(transparent)]
+    Operation(#[from] AdminError),
+    /// The operation has not ended before the timeout. The text says what it waits for.
+    #[error("not finished yet ({0}): repeat the command to wait for the end")]
+    InProgress(String),
     /// The request was refused, or something on this machine has failed.
+    #[error("{0}")]
     Failed(String),
+    #[error("cannot write the output: {0}")]
+    Output(#[from] io::Error),
     /// The command line is wrong.
+    #[error("{0}")]
     Usage(String),
-    /// The command has shown what it was asked for, and there is a problem with it.
+    /// The command has shown what it was asked for, and there is a problem with it. No further message is printed.
+    #[error("a problem was found")]
     Unhealthy,
 }
 
@@ -22,39 +31,15 @@ impl Failure {
         Self::Failed(error.to_string())
     }
 
-    /// Returns the message to print, or `None` if the output already contains everything.
-    pub(crate) fn text(&self) -> Option<String> {
-        Some(match self {
-            Self::Unhealthy => return None,
-            Self::Failed(text) | Self::Usage(text) => text.clone(),
-            Self::Operation(AdminError::InProgress(obstacle)) => {
-                format!("not finished yet ({obstacle}): repeat the command to wait for the end")
-            }
-            Self::Operation(error) => error.to_string(),
-        })
-    }
-
     pub(crate) fn code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::Operation(
                 AdminError::Unreachable(_) | AdminError::Unauthenticated(_) | AdminError::Aborted,
             ) => 3,
-            Self::Operation(AdminError::InProgress(_)) => 4,
-            Self::Operation(_) | Self::Failed(_) => 1,
+            Self::InProgress(_) => 4,
+            Self::Operation(_) | Self::Failed(_) | Self::Output(_) => 1,
             Self::Usage(_) => 2,
             Self::Unhealthy => 5,
         })
-    }
-}
-
-impl From<AdminError> for Failure {
-    fn from(error: AdminError) -> Self {
-        Self::Operation(error)
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::Failed(format!("cannot write the output: {error}"))
     }
 }

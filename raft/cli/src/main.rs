@@ -32,8 +32,8 @@ fn main() -> ExitCode {
     match run(CommandLine::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            if let Some(text) = failure.text() {
-                eprintln!("error: {text}");
+            if !matches!(failure, Failure::Unhealthy) {
+                eprintln!("error: {failure}");
             }
             failure.code()
         }

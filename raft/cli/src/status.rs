@@ -9,7 +9,7 @@ use quorate::{
 
 use crate::{
     failure::Failure,
-    table::{Table, age, bytes, number, or_unknown},
+    table::{age, bytes, number, or_unknown, table},
     terminal::{print, print_json},
 };
 
@@ -31,7 +31,7 @@ fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
     });
     print(format_args!("cluster {id:016x}: {count}, {led}\n{health}\n"))?;
 
-    let mut table = Table::new([
+    let headings = [
         "server",
         "address",
         "role",
@@ -43,9 +43,8 @@ fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
         "release",
         "version",
         "state",
-    ]);
-    addresses.keys().for_each(|id| table.row(row(status, *id, leader)));
-    print(table)?;
+    ];
+    print(table(headings, addresses.keys().map(|id| row(status, *id, leader))))?;
 
     if servers.values().any(|server| server.replicas_without_digest > 0) {
         print(
@@ -96,17 +95,17 @@ fn version(
 /// Shows the members of a group, and how far each of them is.
 pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
     let ReplicaStatus { members, last, leader, failure, .. } = group.status()?;
-    let mut table = Table::new(["server", "role", ">matched", ">behind", ">last heard", "state"]);
-    for member in &members {
-        table.row([
+    let rows = members.iter().map(|member| {
+        [
             member.id.to_string(),
             member.role.to_string(),
             or_unknown(member.matched.map(number)),
             or_unknown(member.matched.map(|matched| number(last.saturating_sub(matched)))),
             or_unknown(member.last_heard_ms.map(|time| format!("{}.{} s", time / 1_000, time % 1_000 / 100))),
             or_unknown(member.state()),
-        ]);
-    }
+        ]
+    });
+    let table = table(["server", "role", ">matched", ">behind", ">last heard", "state"], rows);
     let has_problem = leader.is_none() || failure.is_some();
     let hint =
         if has_problem { "\n\n! the group has no leader, or has failed: run `quorate status`" } else { "" };
@@ -119,16 +118,16 @@ pub(crate) fn groups(admin: &Admin, json: bool) -> Result<(), Failure> {
     if groups.is_empty() && !json {
         return print("the servers have no groups in addition to their own state");
     }
-    let mut table = Table::new(["group", "name", "leader", ">applied", "replicas on", "state"]);
-    for group in &groups {
-        table.row([
+    let rows = groups.iter().map(|group| {
+        [
             group.id.to_string(),
             group.name.clone(),
             or_unknown(group.leader),
             or_unknown(group.applied.map(number)),
             group.servers.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" "),
             if group.is_moving { "moving".to_owned() } else { String::new() },
-        ]);
-    }
+        ]
+    });
+    let table = table(["group", "name", "leader", ">applied", "replicas on", "state"], rows);
     if json { print_json(&groups) } else { print(table) }
 }

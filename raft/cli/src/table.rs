@@ -1,44 +1,24 @@
 //! Formats tables, and numbers in a readable way.
 
-use std::{
-    fmt::{self, Write as _},
-    time::Duration,
-};
+use std::{iter, time::Duration};
 
 /// Is shown for an unknown value.
 const UNKNOWN: &str = "-";
 
-/// Rows of text below headings. If a heading begins with `>`, its column is aligned to the right.
-pub(crate) struct Table {
-    headings: Vec<&'static str>,
-    /// The first row shows the headings.
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    pub(crate) fn new<const N: usize>(headings: [&'static str; N]) -> Self {
-        let first = headings.map(|heading| heading.trim_start_matches('>').to_owned());
-        Self { headings: headings.to_vec(), rows: vec![Vec::from(first)] }
-    }
-
-    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        self.rows.push(Vec::from(cells));
-    }
-}
-
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lines = vec![String::new(); self.rows.len()];
-        for (column, heading) in self.headings.iter().enumerate() {
-            let cells = self.rows.iter().map(|row| row.get(column).map_or("", String::as_str));
-            let width = cells.clone().map(|cell| cell.chars().count()).max().unwrap_or_default();
-            let is_right = heading.starts_with('>');
-            for (line, cell) in lines.iter_mut().zip(cells) {
-                if is_right { write!(line, "  {cell:>width$}") } else { write!(line, "  {cell:width$}") }?;
-            }
+/// Formats rows of text below headings. If a heading begins with `>`, its column is aligned to the right.
+pub(crate) fn table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let first = headings.map(|heading| heading.trim_start_matches('>').to_owned());
+    let rows: Vec<_> = iter::once(first).chain(rows).collect();
+    let mut lines = vec![String::new(); rows.len()];
+    for (column, heading) in headings.iter().enumerate() {
+        let cells = rows.iter().map(|row| &row[column]);
+        let width = cells.clone().map(|cell| cell.chars().count()).max().unwrap_or_default();
+        let is_right = heading.starts_with('>');
+        for (line, cell) in lines.iter_mut().zip(cells) {
+            *line += &if is_right { format!("  {cell:>width$}") } else { format!("  {cell:width$}") };
         }
-        f.write_str(&lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n"))
     }
+    lines.iter().map(|line| line.trim_end()).collect::<Vec<_>>().join("\n")
 }
 
 pub(crate) fn or_unknown(text: Option<impl ToString>) -> String {
@@ -67,10 +47,9 @@ mod tests {
 
     #[test]
     fn columns_are_as_wide_as_they_must_be() {
-        let mut table = Table::new(["name", ">size", "about"]);
-        table.row(["a".to_owned(), "1".to_owned(), String::new()]);
-        table.row(["µµµµµ".to_owned(), "12,345".to_owned(), "x".to_owned()]);
-        assert_eq!(table.to_string(), "  name     size  about\n  a           1\n  µµµµµ  12,345  x");
+        let rows = [["a", "1", ""], ["µµµµµ", "12,345", "x"]].map(|row| row.map(str::to_owned));
+        let table = table(["name", ">size", "about"], rows.into_iter());
+        assert_eq!(table, "  name     size  about\n  a           1\n  µµµµµ  12,345  x");
     }
 
     #[test]

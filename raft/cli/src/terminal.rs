@@ -64,7 +64,8 @@ pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Fa
             }
             end => {
                 bar.finish_and_clear();
-                return Ok(end?);
+                let Err(AdminError::InProgress(obstacle)) = end else { return Ok(end?) };
+                return Err(Failure::InProgress(obstacle));
             }
         }
     }
