@@ -89,16 +89,12 @@ impl Pages {
     }
 
     fn shown(&mut self) -> Bytes {
-        match &self.shown {
-            Some((since, shown)) if since.elapsed() < FRESH => shown.clone(),
-            _ => {
-                let shown = Bytes::from(
-                    serde_json::to_vec(&View::of(&self.cluster, &self.history)).unwrap_or_default(),
-                );
-                self.shown = Some((Instant::now(), shown.clone()));
-                shown
-            }
-        }
+        self.shown.take_if(|(since, _)| since.elapsed() >= FRESH);
+        let (_, shown) = self.shown.get_or_insert_with(|| {
+            let json = serde_json::to_vec(&View::of(&self.cluster, &self.history)).unwrap_or_default();
+            (Instant::now(), json.into())
+        });
+        shown.clone()
     }
 
     /// Returns whether it is safe to show the page under this host name.

@@ -327,6 +327,7 @@ impl<T> Lanes<T> {
         });
     }
 
+    /// Returns whether requests wait in their lanes.
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlogged.is_empty()
     }

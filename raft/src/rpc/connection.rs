@@ -210,7 +210,7 @@ impl Connection {
                 return Ok(Next::Wait);
             }
             // Requests that would only wait are read slowly, so that the thread has time for those that can begin.
-            if (has_read && self.requests.has_backlog()) || (step > 0 && begin.elapsed() > TURN_TIME) {
+            if (has_read && self.requests.lanes.has_backlog()) || (step > 0 && begin.elapsed() > TURN_TIME) {
                 break;
             }
             if self.responses.is_some() {

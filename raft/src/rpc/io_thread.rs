@@ -269,7 +269,9 @@ impl IoThread {
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
         self.shared.control.sweep();
         let lacks_memory = self.reclaim(now);
-        if lacks_memory || self.connections.values().any(|connection| connection.requests.is_overloaded()) {
+        if lacks_memory
+            || self.connections.values().any(|connection| connection.requests.lanes.is_overloaded())
+        {
             event!(
                 self.shared.conditions.after(Duration::from_secs(5)),
                 "clients_throttled",

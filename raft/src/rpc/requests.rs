@@ -88,7 +88,7 @@ impl Serving {
 
 /// What stays the same in all steps of a request.
 #[derive(Clone, Copy)]
-struct Caller {
+pub(super) struct Caller {
     /// The id that the client has chosen.
     id: u64,
     is_watch: bool,
@@ -110,7 +110,7 @@ pub(super) struct Requests {
     /// The size of the largest response.
     max_bytes: usize,
     pub(super) account: Arc<Account>,
-    lanes: Lanes<(Caller, Work)>,
+    pub(super) lanes: Lanes<(Caller, Work)>,
     /// By their numbers. A client may use an id twice, so that cannot identify them.
     tasks: BTreeMap<u64, Task>,
     next_number: u64,
@@ -161,16 +161,6 @@ impl Requests {
     /// Returns whether the client waits for nothing, or only for changes.
     pub(super) fn is_idle(&self) -> bool {
         self.unanswered == self.watches
-    }
-
-    /// Returns whether requests wait in their lanes.
-    pub(super) fn has_backlog(&self) -> bool {
-        self.lanes.has_backlog()
-    }
-
-    /// See [`Lanes::is_overloaded`].
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.lanes.is_overloaded()
     }
 
     /// Returns the charge for a request of this size, if it may be read now.

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
-    protocol::{GroupRequest, Request, Response, Routing},
+    protocol::{GroupRequest, Read, Request, Response, Routing},
     runtime::{Completion, Outcome, Ticket},
     task::wake_after,
     typed::CallError,
@@ -148,7 +148,12 @@ impl Router {
         );
         let (number, now) = (state.next_number, Instant::now());
         state.next_number += 1;
-        state.in_flight.insert(number, InFlight::new(&connection, request, now, on_response));
+        let is_command = matches!(request.for_group(), Some(GroupRequest::Propose(_)));
+        let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
+        let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
+        let in_flight =
+            InFlight { connection: Arc::clone(&connection), is_command, expected_at, on_response };
+        state.in_flight.insert(number, in_flight);
         let starts_timer = !mem::replace(&mut state.has_timer, true);
         let interval = state.probe_after.unwrap_or(PROBE_INTERVAL);
         let probes = state.probed_at.is_none_or(|probed_at| now >= probed_at + interval);
@@ -249,28 +254,21 @@ impl Router {
         }
         let (router, connection) = (Arc::clone(self), self.pool.to(address));
         let (source, group) = (Arc::clone(&connection), self.target.id());
-        let on_outcome = move |outcome| {
+        let on_outcome = move |outcome: RpcResult| {
             let mut state = router.state.lock();
             state.probing.remove(&(probe, source.address.clone()));
             let is_last = state.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
-            let (leads, has_no_leader) = match &outcome {
-                Ok(Response::Routing(routing)) => {
-                    (routing.leads, routing.has_replica && routing.leader.is_none())
-                }
-                _ => (false, false),
-            };
+            if outcome.is_err() {
+                state.errors.record(&source.address, source.last_error().to_string());
+            }
+            let routing = if let Ok(Response::Routing(routing)) = outcome { Some(routing) } else { None };
+            let leads = routing.as_ref().is_some_and(|routing| routing.leads);
+            let has_no_leader = routing.as_ref().is_some_and(|it| it.has_replica && it.leader.is_none());
             let ends_wait = probe == Probe::AwaitLeader && (leads || has_no_leader || is_last);
             let waiters = if ends_wait { mem::take(&mut state.leader_waiters) } else { Vec::new() };
-            match outcome {
-                Ok(Response::Routing(routing)) => {
-                    drop(state);
-                    router.on_routing(&source, routing, group == router.target.id());
-                }
-                Ok(_) => drop(state),
-                Err(_) => {
-                    state.errors.record(&source.address, source.last_error().to_string());
-                    drop(state);
-                }
+            drop(state);
+            if let Some(routing) = routing {
+                router.on_routing(&source, routing, group == router.target.id());
             }
             // A waiter that is dropped finishes its pause, and asks again after its next attempt.
             waiters.into_iter().filter(|_| leads).for_each(|waiter| waiter.complete(Outcome::Applied(())));

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     env::Instant,
-    protocol::{GroupRequest, Read, Request, Response},
+    protocol::Response,
     runtime::{Completion, RefusalReason},
     typed::CallError,
 };
@@ -72,7 +72,7 @@ pub(super) struct InFlight {
     pub(super) connection: Arc<Connection>,
     pub(super) is_command: bool,
     /// When the response could have arrived, if the server were fast.
-    expected_at: Instant,
+    pub(super) expected_at: Instant,
     pub(super) on_response: OnResponse,
 }
 
@@ -154,22 +154,6 @@ impl RouterState {
         let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
         let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
         numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
-    }
-}
-
-impl InFlight {
-    pub(super) fn new(
-        connection: &Arc<Connection>,
-        request: &Request,
-        now: Instant,
-        on_response: OnResponse,
-    ) -> Self {
-        let (is_command, expected_at) = match request.for_group() {
-            Some(GroupRequest::Propose(_)) => (true, now),
-            Some(request) if request.is_watch() => (false, now + Read::WATCH_TIMEOUT),
-            _ => (false, now),
-        };
-        Self { connection: Arc::clone(connection), is_command, expected_at, on_response }
     }
 }
 
