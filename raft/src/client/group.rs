@@ -1,15 +1,21 @@
 //! The handle through which programs use a replicated state.
 
-use std::{borrow::Borrow, fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    borrow::Borrow,
+    fmt,
+    marker::PhantomData,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use super::{
-    connection::{ConnectionPool, Target},
+    connection::{ConnectionPool, Preference, Target},
     leadership::GroupLeadership,
-    pending::Pending,
+    pending::{Pending, Progress},
     read::Reader,
     route::GroupRoute,
-    session::{CloseBarrier, Session},
-    write::Write,
+    session::{Call, CloseBarrier, Session},
 };
 use crate::{
     env,
@@ -395,5 +401,38 @@ impl<S> fmt::Debug for Group<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let target = &self.route.target;
         f.debug_struct("Group").field("id", &target.id()).field("name", &target.name).finish_non_exhaustive()
+    }
+}
+
+/// A command that its session repeats until there is a reply, and the function that converts this reply.
+struct Write<T> {
+    route: Arc<GroupRoute>,
+    call: Call,
+    decode: fn(Reply) -> Result<T, CallError>,
+}
+
+impl<T> Write<T> {
+    fn finish(&self, end: Result<Reply, CallError>) -> Result<T, CallError> {
+        if matches!(end, Ok(_) | Err(CallError::ReplyDiscarded)) {
+            self.route.watermark.record_write();
+        }
+        match end {
+            Ok(Reply::Skipped) => Err(CallError::Skipped),
+            Ok(Reply::NotEncoded(reason)) => Err(CallError::ReplyNotEncoded(reason.into())),
+            Ok(reply @ (Reply::User(_) | Reply::Epoch(_))) => (self.decode)(reply),
+            Err(error) => Err(self.route.explain(error, Preference::Leader)),
+        }
+    }
+}
+
+impl<T> Progress<T, CallError> for Write<T> {
+    fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
+        self.route.check_may_wait(true)?;
+        let end = self.call.wait(timeout);
+        self.finish(end)
+    }
+
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        self.call.poll(context).map(|end| self.finish(end))
     }
 }

@@ -8,12 +8,10 @@ mod connection;
 mod group;
 mod leadership;
 mod pending;
-mod queries;
 mod read;
 mod route;
 mod session;
 mod watermark;
-mod write;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 

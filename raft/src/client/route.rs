@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     connection::{ConnectionPool, Preference, Router, RpcResult, Target},
-    queries::QueryQueue,
+    read::QueryQueue,
     session::{OnReplies, Route},
     watermark::ReadWatermark,
 };

@@ -4,10 +4,8 @@
 mod cluster_pin;
 mod download;
 mod forwarder;
-mod last_errors;
 mod pool;
 mod router;
-mod router_state;
 mod stream;
 mod target;
 

@@ -18,11 +18,15 @@
 //! While a server does not respond or knows no leader, the client also sends a probe that the others answer only when there
 //! is a leader. So it learns of a new one when that is elected, and not with its next probe or attempt.
 
-use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{
     pool::{Connection, ConnectionPool},
-    router_state::{InFlight, NO_GROUP, Probe, RouterState, reason_to_skip},
     stream::{CHECK_INTERVAL, OnResponse, RpcResult},
     target::{Lookup, Target},
 };
@@ -30,13 +34,22 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     protocol::{GroupRequest, Read, Request, Response, Routing},
-    runtime::{Completion, Outcome, Ticket},
+    runtime::{Completion, Outcome, RefusalReason, Ticket},
     task::wake_after,
     typed::CallError,
 };
 
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
+const REROUTE_AFTER: Duration = Duration::from_secs(1);
+
+/// The time until the next probe after a sign that the leader changes. It doubles with each probe.
+const PROBE_SOON: Duration = Duration::from_millis(20);
+
+/// The error of a server that cannot look up the group.
+const NO_GROUP: &str = "it knows no group with this name";
 
 /// Which of the servers that can serve a group a router prefers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -356,4 +369,229 @@ fn error_of(skipped: &Skipped) -> CallError {
         _ => 2,
     };
     skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
+}
+
+/// What a router knows about the servers, and the requests to which they have not responded yet.
+#[derive(Default)]
+struct RouterState {
+    /// The connection to the server that is currently used.
+    current: Option<Arc<Connection>>,
+    /// When that server last responded to a request.
+    responded_at: Option<Instant>,
+    /// Whether that server has said that it has no replica.
+    is_forwarded: bool,
+    /// Whether it has said that it leads.
+    is_leader: bool,
+    /// How often commands were moved to a server that does not lead, since the last quick response.
+    reroutes: u32,
+    /// The server from which commands were last moved away. A server that forwards them is better than that one.
+    avoided: Option<String>,
+    /// The addresses of the servers with a replica, from the latest probe.
+    replicas: Vec<String>,
+    errors: LastErrors,
+    /// When the current server was last probed.
+    probed_at: Option<Instant>,
+    /// The time until the next probe, while it is shorter than usual because the leader may be changing.
+    probe_after: Option<Duration>,
+    /// The servers that have not responded to a probe yet.
+    probing: BTreeSet<(Probe, String)>,
+    /// The commands that pause until a leader has responded to a [`Probe::AwaitLeader`].
+    leader_waiters: Vec<Completion<()>>,
+    /// The requests that are in flight, by their numbers.
+    in_flight: BTreeMap<u64, InFlight>,
+    next_number: u64,
+    /// Whether the timer that checks for stalls is running.
+    has_timer: bool,
+}
+
+/// When a server responds to the question where a group runs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe {
+    AtOnce,
+    /// See [`GroupRequest::AwaitLeader`].
+    AwaitLeader,
+}
+
+/// A request to which a server has not responded yet.
+struct InFlight {
+    connection: Arc<Connection>,
+    is_command: bool,
+    /// When the response could have arrived, if the server were fast.
+    expected_at: Instant,
+    on_response: OnResponse,
+}
+
+impl RouterState {
+    fn is_current(&self, connection: &Arc<Connection>) -> bool {
+        self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
+    }
+
+    /// Returns whether commands have waited so long on a server that may not be the `leader` that `other` should forward them.
+    /// The time doubles with each attempt, because the commands themselves may be slow.
+    fn should_reroute(&self, other: &Arc<Connection>, leader: &str) -> bool {
+        let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
+        let is_stuck = |request: &InFlight| {
+            request.is_command
+                && self.is_current(&request.connection)
+                && request.expected_at.elapsed() >= limit
+        };
+        self.current.as_ref().is_some_and(|current| !Arc::ptr_eq(current, other) && current.address != leader)
+            && self.responded_at.is_none_or(|responded_at| responded_at.elapsed() >= limit)
+            && self.in_flight.values().any(is_stuck)
+    }
+
+    fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
+        if connection.is_none_or(|connection| !self.is_current(connection)) {
+            (self.current, self.responded_at) = (connection.cloned(), None);
+            (self.is_forwarded, self.is_leader) = (false, false);
+        }
+    }
+
+    /// Records whether and how a server has responded to a request that `took` this time.
+    /// Leaves it if another one may do better.
+    fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, took: Duration) {
+        let error = match outcome {
+            Ok(response) => error_in(response).map(str::to_owned),
+            // The request was too large, or there were too many requests.
+            Err(CallError::NotAccepted(_)) => return,
+            Err(_) => Some(source.last_error().to_string()),
+        };
+        let is_current = self.is_current(source);
+        let is_transferring =
+            matches!(outcome, Ok(Response::Refused { reason: RefusalReason::TransferringLeadership, .. }));
+        if is_current && (error.is_some() || is_transferring) {
+            self.probe_after = Some(PROBE_SOON);
+        }
+        match error {
+            Some(error) => {
+                self.errors.record(&source.address, error);
+                if is_current {
+                    self.switch_to(None);
+                    self.probed_at = None;
+                }
+            }
+            None => {
+                self.errors.clear(&source.address);
+                if is_current {
+                    self.responded_at = Some(Instant::now());
+                    // If all servers are slow, the client must stay patient, or it would leave a backlog of copies on each.
+                    self.reroutes = if took < REROUTE_AFTER { 0 } else { self.reroutes };
+                }
+            }
+        }
+    }
+
+    /// Returns the connections on which responses are overdue.
+    fn stalled(&self) -> Vec<Arc<Connection>> {
+        let (now, mut stalled) = (Instant::now(), Vec::new());
+        let is_busy = self.responded_at.is_some_and(|responded_at| now < responded_at + CHECK_INTERVAL);
+        for InFlight { connection, expected_at, .. } in self.in_flight.values() {
+            let is_overdue =
+                now >= *expected_at + CHECK_INTERVAL && !(is_busy && self.is_current(connection));
+            if is_overdue && stalled.iter().all(|other| !Arc::ptr_eq(other, connection)) {
+                stalled.push(Arc::clone(connection));
+            }
+        }
+        stalled
+    }
+
+    fn take_in_flight(&mut self, is_taken: impl Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let taken = self.in_flight.iter().filter(|(_, request)| is_taken(request));
+        let numbers: Vec<_> = taken.map(|(number, _)| *number).collect();
+        numbers.iter().filter_map(|number| self.in_flight.remove(number)).collect()
+    }
+}
+
+/// Returns what is wrong with a server that gives this response.
+fn error_in(response: &Response) -> Option<&'static str> {
+    Some(match response {
+        Response::Refused { reason: RefusalReason::NoLeader, .. } => "it knows no leader",
+        Response::Refused { reason: RefusalReason::NotLeader, .. } => "it is not the leader",
+        Response::NoReplica => "it runs no replica of the group",
+        Response::Refused { reason: RefusalReason::ReadTimeout, .. } => {
+            "it knows no leader, or its state machine is busy"
+        }
+        Response::Refused { reason: RefusalReason::Stopped, .. } => "it has stopped",
+        Response::Refused { reason: RefusalReason::StateMachineFailed { .. }, .. } => {
+            "its state machine has failed"
+        }
+        Response::Unknown => "it could not reach a majority of the servers",
+        Response::NoMember => "it does not belong to a cluster yet",
+        Response::NoGroup => NO_GROUP,
+        _ => return None,
+    })
+}
+
+/// Returns an error if the server has certainly not executed the request, and another one can be tried at once.
+fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
+    match outcome {
+        Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
+        Ok(
+            Response::Refused { reason: RefusalReason::Stopped, .. }
+            | Response::NoReplica
+            | Response::NoMember
+            | Response::NoGroup,
+        ) => Some(CallError::unreachable()),
+        &Ok(Response::Refused { reason: reason @ RefusalReason::StateMachineFailed { .. }, .. }) => {
+            Some(CallError::refused(reason))
+        }
+        _ => None,
+    }
+}
+
+/// The address of each server and its latest problem, in the order in which the problems have occurred.
+/// If no server can respond, the error contains all of them.
+#[derive(Clone, Default)]
+struct LastErrors(Vec<(String, String)>);
+
+impl LastErrors {
+    fn record(&mut self, server: &str, error: impl Into<String>) {
+        self.clear(server);
+        self.0.push((server.to_owned(), error.into()));
+    }
+
+    /// Removes the problem with this server, because the server works again.
+    fn clear(&mut self, server: &str) {
+        self.0.retain(|(other, _)| other != server);
+    }
+
+    fn contains(&self, error: &str) -> bool {
+        self.0.iter().any(|(_, other)| other == error)
+    }
+
+    /// Returns a number that is the greater the more recently the server has failed, and 0 if it works.
+    fn order_of(&self, server: &str) -> usize {
+        self.0.iter().position(|(other, _)| other == server).map_or(0, |place| place + 1)
+    }
+}
+
+impl fmt::Display for LastErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut errors = self.0.clone();
+        errors.sort();
+        let errors: Vec<_> = errors.iter().map(|(server, error)| format!("{server}: {error}")).collect();
+        if errors.is_empty() {
+            f.write_str("no server has answered yet")
+        } else {
+            f.write_str(&errors.join("; "))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_error_of_each_server_is_shown_and_the_latest_one_is_tried_last() {
+        let mut errors = LastErrors::default();
+        assert_eq!(errors.to_string(), "no server has answered yet");
+        errors.record("b", "it has stopped");
+        errors.record("a", "it knows no leader");
+        errors.record("b", "connection refused");
+        assert_eq!(errors.to_string(), "a: it knows no leader; b: connection refused");
+        assert!(errors.order_of("c") < errors.order_of("a") && errors.order_of("a") < errors.order_of("b"));
+        errors.clear("a");
+        assert_eq!(errors.to_string(), "b: connection refused");
+    }
 }

@@ -115,7 +115,7 @@ fn lines(machine: &ReplicaMachine) -> Vec<String> {
 }
 
 /// Restores a snapshot of the entries up to index 9, in which `state` follows the library's data.
-fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), crate::RestoreError> {
+fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), RestoreError> {
     let mut header = Vec::new();
     SnapshotHeader { system: SystemState::new(0, 1), sessions: StoredSessions::default() }
         .write(&mut header)?;
