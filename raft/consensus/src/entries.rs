@@ -156,7 +156,10 @@ impl Entries {
     /// Whether there may be a change of membership among these entries. It may also be in another part of the run from
     /// which they were sliced.
     pub(super) fn may_hold_change(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.has_change())
+        self.run.as_deref().is_some_and(|run| match run {
+            Run::One(entry) => entry.is_change(),
+            Run::Many(many) => many.has_change,
+        })
     }
 
     /// The id of the first entry.
@@ -194,13 +197,6 @@ impl Run {
         match self {
             Self::One(entry) => entry.size(),
             Self::Many(many) => many.bytes,
-        }
-    }
-
-    fn has_change(&self) -> bool {
-        match self {
-            Self::One(entry) => entry.is_change(),
-            Self::Many(many) => many.has_change,
         }
     }
 }

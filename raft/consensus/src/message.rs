@@ -1,6 +1,6 @@
 //! The messages between nodes.
 
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, format, string::String, vec::Vec};
 use core::fmt;
 
 use bytes::Bytes;
@@ -244,18 +244,23 @@ impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::PreVoteRequest { last, priority, committed } => {
-                write!(f, "PreVoteRequest last={last}{}{}", Priority(*priority), Committed(*committed))
+                write!(
+                    f,
+                    "PreVoteRequest last={last}{}{}",
+                    show_priority(*priority),
+                    show_committed(*committed)
+                )
             }
             Self::PreVoteResponse { granted, committed } => {
-                write!(f, "PreVoteResponse granted={granted}{}", Committed(*committed))
+                write!(f, "PreVoteResponse granted={granted}{}", show_committed(*committed))
             }
             Self::VoteRequest { last, priority, committed, transfer } => {
                 let transfer = if *transfer { " transfer" } else { "" };
-                let (priority, committed) = (Priority(*priority), Committed(*committed));
+                let (priority, committed) = (show_priority(*priority), show_committed(*committed));
                 write!(f, "VoteRequest last={last}{priority}{committed}{transfer}")
             }
             Self::VoteResponse { granted, committed } => {
-                write!(f, "VoteResponse granted={granted}{}", Committed(*committed))
+                write!(f, "VoteResponse granted={granted}{}", show_committed(*committed))
             }
             Self::AppendRequest { previous, entries, commit } => {
                 write!(f, "AppendRequest previous={previous} entries={entries} commit={commit}")
@@ -269,8 +274,8 @@ impl fmt::Display for Message {
             }
             Self::EntriesLost { hint, losses } => write!(f, "EntriesLost hint={hint} losses={losses}"),
             Self::SnapshotRequest { snapshot } => write!(f, "SnapshotRequest last={}", snapshot.last),
-            Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{}", Echo(echo)),
-            Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{}", Echo(echo)),
+            Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{}", show_echo(echo)),
+            Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeRefused { sequences, .. } => write!(f, "ProposeRefused count={}", sequences.len()),
@@ -283,38 +288,23 @@ impl fmt::Display for Message {
 }
 
 /// Shows the entry only if there is one.
-struct Committed(Option<EntryId>);
-
-impl fmt::Display for Committed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.map_or(Ok(()), |committed| write!(f, " committed={committed}"))
-    }
+fn show_committed(committed: Option<EntryId>) -> String {
+    committed.map_or_else(String::new, |committed| format!(" committed={committed}"))
 }
 
 /// Shows a priority only if it is not the default.
-struct Priority(i64);
-
-impl fmt::Display for Priority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            0 => Ok(()),
-            i64::MAX => f.write_str(" priority=highest"),
-            priority => write!(f, " priority={priority}"),
-        }
+fn show_priority(priority: i64) -> String {
+    match priority {
+        0 => String::new(),
+        i64::MAX => " priority=highest".into(),
+        priority => format!(" priority={priority}"),
     }
 }
 
 /// Shows the echo of a heartbeat only if it is not empty.
-struct Echo<'a>(&'a [u8]);
-
-impl fmt::Display for Echo<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        f.write_str(" echo=")?;
-        self.0.iter().skip_while(|byte| **byte == 0).try_for_each(|byte| write!(f, "{byte:x}"))
-    }
+fn show_echo(echo: &[u8]) -> String {
+    let digits: Vec<_> = echo.iter().skip_while(|byte| **byte == 0).map(|byte| format!("{byte:x}")).collect();
+    if echo.is_empty() { String::new() } else { format!(" echo={}", digits.concat()) }
 }
 
 #[cfg(test)]

@@ -241,8 +241,10 @@ impl RawNode {
     /// [`ProposeError::TermNotLed`], or the reason for which [`propose`](Self::propose) would refuse the command. The
     /// command is then in no log, and never will be.
     pub fn propose_in_term(&mut self, term: Term, data: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
-        let proposal = Proposal::command(data.into());
-        self.call(|raft| raft.propose_in_term(term, proposal))
+        if !self.raft.is_leader() || term != self.raft.term {
+            return Err(ProposeError::TermNotLed { term });
+        }
+        self.propose(data)
     }
 
     /// Proposes a change of membership. Only a leader can do this.

@@ -13,24 +13,18 @@ pub(crate) struct ProgressTracker {
 
 impl ProgressTracker {
     pub(crate) fn new(followers: impl Iterator<Item = (NodeId, Progress)>) -> Self {
-        let mut followers: Vec<_> = followers.collect();
-        followers.sort_unstable_by_key(|(node, _)| *node);
+        let mut set = Self::default();
+        followers.for_each(|(node, progress)| set.insert(node, progress));
         // The membership changes rarely, so give back the memory that is not needed. A program may have thousands of
         // idle leaders.
-        followers.shrink_to_fit();
-        let set = Self { followers };
-        set.check_order();
+        set.followers.shrink_to_fit();
         set
     }
 
     pub(crate) fn insert(&mut self, node: NodeId, progress: Progress) {
         self.followers.push((node, progress));
         self.followers.sort_unstable_by_key(|(node, _)| *node);
-        self.check_order();
-    }
-
-    /// Checks that each follower is in the set once.
-    fn check_order(&self) {
+        // Check that each follower is in the set once.
         let pairs = self.followers.windows(2);
         for (before, after) in pairs.map(|pair| (pair[0].0, pair[1].0)) {
             debug_assert!(before < after, "{after} stands after {before} in the list of followers");

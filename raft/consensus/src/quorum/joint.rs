@@ -52,18 +52,18 @@ impl JointConfig {
     /// The state of an election. It is won if both sets have a majority, and lost if one of them cannot have one any
     /// more.
     pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
-        let incoming = self.incoming.vote_result(&mut answer);
-        let outgoing = self.outgoing.vote_result(&mut answer);
-        match (incoming, outgoing) {
-            (VoteResult::Lost, _) | (_, VoteResult::Lost) => VoteResult::Lost,
-            (VoteResult::Won, VoteResult::Won) => VoteResult::Won,
-            (VoteResult::Pending, _) | (_, VoteResult::Pending) => VoteResult::Pending,
+        if self.is_quorum(|node| answer(node) == Some(true)) {
+            VoteResult::Won
+        } else if self.is_quorum(|node| answer(node) != Some(false)) {
+            VoteResult::Pending
+        } else {
+            VoteResult::Lost
         }
     }
 
     /// Whether the nodes for which `active` holds are a quorum.
     pub fn is_quorum(&self, mut active: impl FnMut(NodeId) -> bool) -> bool {
-        self.vote_result(|node| Some(active(node))) == VoteResult::Won
+        self.incoming.has_majority(&mut active) && self.outgoing.has_majority(&mut active)
     }
 }
 

@@ -85,31 +85,9 @@ impl MajorityConfig {
         Some(agreed)
     }
 
-    /// The state of an election, given each voter's answer: granted, refused, or no answer yet.
-    pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
-        if self.nodes.is_empty() {
-            return VoteResult::Won;
-        }
-        let (mut granted, mut missing) = (0, 0);
-        for voter in &self.nodes {
-            match answer(*voter) {
-                Some(true) => granted += 1,
-                Some(false) => {}
-                None => missing += 1,
-            }
-        }
-        let count = self.nodes.len();
-        debug_assert!(
-            granted + missing <= count,
-            "{granted} voters of {count} agree, and {missing} have not answered"
-        );
-        if granted >= self.majority() {
-            VoteResult::Won
-        } else if granted + missing >= self.majority() {
-            VoteResult::Pending
-        } else {
-            VoteResult::Lost
-        }
+    /// Whether the voters for which `active` holds are a majority, or there are no voters.
+    pub(crate) fn has_majority(&self, mut active: impl FnMut(NodeId) -> bool) -> bool {
+        self.nodes.is_empty() || self.nodes.iter().filter(|node| active(**node)).count() >= self.majority()
     }
 }
 
@@ -118,6 +96,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::quorum::JointConfig;
 
     fn voters(count: u64) -> MajorityConfig {
         MajorityConfig::new((1..=count).map(NodeId).collect())
@@ -133,7 +112,7 @@ mod tests {
     #[test]
     fn nobody_holds_nothing_back() {
         assert_eq!(voters(0).quorum_value(|_| 0), None);
-        assert_eq!(voters(0).vote_result(|_| None), VoteResult::Won);
+        assert!(voters(0).has_majority(|_| false));
     }
 
     proptest! {
@@ -152,7 +131,7 @@ mod tests {
             answers in prop::collection::vec(prop::option::of(any::<bool>()), 1..8),
         ) {
             let count = answers.len();
-            let voters = voters(count as u64);
+            let voters = JointConfig { incoming: voters(count as u64), outgoing: voters(0) };
             let granted = answers.iter().filter(|answer| **answer == Some(true)).count();
             let missing = answers.iter().filter(|answer| answer.is_none()).count();
             let expected = match (granted * 2 > count, (granted + missing) * 2 > count) {

@@ -101,7 +101,8 @@ impl Inner {
             previous = EntryId { term: self.term(index)?, index };
         }
         if first.term < previous.term {
-            return Err(terms_go_down(previous, first));
+            let error = format!("entry {first} cannot follow one of term {}", previous.term);
+            return Err(StorageError::Other(error.into()));
         }
         self.log.replace_tail(previous, entries.clone());
         self.check();
@@ -126,10 +127,6 @@ impl Inner {
             None => Err(StorageError::Unavailable(index)),
         }
     }
-}
-
-fn terms_go_down(previous: EntryId, first: EntryId) -> StorageError {
-    StorageError::Other(format!("entry {first} cannot follow one of term {}", previous.term).into())
 }
 
 impl Storage for MemStorage {

@@ -92,9 +92,7 @@ impl PendingForwards {
 
     /// The leader is down, so it will answer none of the proposals.
     pub(crate) fn give_up(&mut self) {
-        while let Some((sequence, _)) = self.waiting.front().copied() {
-            self.end(sequence, ForwardOutcome::Unknown);
-        }
+        self.tick(Tick(u64::MAX));
     }
 
     pub(crate) fn tick(&mut self, now: Tick) {

@@ -51,19 +51,6 @@ impl Raft {
         Ok(first)
     }
 
-    /// Appends a command that was computed while this node led `term`, if it still leads that term. The command is
-    /// never forwarded, because no other leader may append it.
-    pub(crate) fn propose_in_term(
-        &mut self,
-        term: Term,
-        proposal: Proposal,
-    ) -> Result<Proposed, ProposeError> {
-        if !self.is_leader() || term != self.term {
-            return Err(ProposeError::TermNotLed { term });
-        }
-        self.propose(proposal)
-    }
-
     fn forward_to_leader(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         let leader = self.leader().ok_or(ProposeError::NoLeader)?;
         if !self.config.forward_proposals {
