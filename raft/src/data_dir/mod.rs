@@ -37,10 +37,7 @@ pub(crate) use self::{
     restored::RestoredCluster,
     skips::Skips,
 };
-use crate::{
-    error::ServerError,
-    storage::{FileSystem, sync_directories_above},
-};
+use crate::{env::sync_directories_above, error::ServerError, storage::FileSystem};
 
 /// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
 const LOST_AND_FOUND: &str = "lost+found";

@@ -33,12 +33,12 @@ use crate::{
         Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, StorageError,
         StorageWriter as _,
     },
-    env::{file_system, fs::File},
+    env::{file_system, fs::File, sync_directories_above},
     group::GroupId,
     logging,
     metadata::{Admission, InitialMember, InitialMembers, MetadataCommand, Supersede},
     sessions::{SessionCommand, SystemCommand, SystemState},
-    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode, sync_directories_above},
+    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode},
 };
 
 /// The empty file that marks a directory as incomplete.

@@ -8,7 +8,7 @@ use super::{
     format::record::{Change, Frame, GroupFrame, Mark},
     groups::GroupLog,
     log_state::LogState,
-    writer::{LogWriter, invalid, open_log::OpenLog},
+    writer::{LogWriter, open_log::OpenLog, require},
 };
 use crate::{
     consensus::{HardState, Membership, NodeId, StorageError},
@@ -154,7 +154,7 @@ impl DiskLog {
                 begin(&mut writer, group, mark).map_err(failed)?
             }
         };
-        log.set_open(true);
+        log.usage.lock().is_open = true;
         drop(writer);
         Ok(DiskStorage::new(Arc::clone(&self.open), log))
     }
@@ -173,23 +173,13 @@ impl DiskLog {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group);
         let held_replica = held.and_then(|log| log.state.read().mark.replica);
-        let refusal = match held {
-            _ if group == GroupId::DEFAULT => {
-                "group 0 cannot be removed separately: remove the log's directory \
-                instead"
-            }
-            Some(log) if log.is_open() => "this group is in use: stop its node before you remove it",
-            _ if held_replica.is_some_and(|held| !is_same_server(group, held, replica)) => {
-                "this log belongs to another server: start each server with its own directory"
-            }
-            _ => "",
-        };
-        if !refusal.is_empty() {
-            return Err(invalid(refusal));
-        }
-        if held_replica.max(writer.groups.removed(group)) > Some(replica)
-            || writer.groups.removed(group) == Some(replica)
-        {
+        let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
+        require(group != GroupId::DEFAULT, refusal)?;
+        let refusal = "this group is in use: stop its node before you remove it";
+        require(held.is_none_or(|log| !log.is_open()), refusal)?;
+        let refusal = "this log belongs to another server: start each server with its own directory";
+        require(held_replica.is_none_or(|held| is_same_server(group, held, replica)), refusal)?;
+        if held_replica > Some(replica) || writer.groups.removed(group) >= Some(replica) {
             return Ok(());
         }
         remove(&mut writer, group, replica)

@@ -15,7 +15,6 @@ use super::{
     options::OnDamage,
     segment::Segment,
     shared::Shared,
-    snapshot,
     summary::LogSummary,
 };
 use crate::{
@@ -49,26 +48,16 @@ impl DiskReader {
     /// Returns the snapshot before the current one, if its file can be opened.
     pub(crate) fn previous_snapshot(&self) -> Option<Snapshot> {
         let current = self.group.state.read().mark.snapshot;
-        snapshot::open(&self.shared, &self.group, self.group.snapshot_before(current.index)?).ok()
+        self.open_snapshot(self.group.snapshot_before(current.index)?).ok()
     }
 
     pub(crate) fn summary(&self) -> LogSummary {
         LogSummary::of(&self.group.state.read())
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.group.state.read().is_damaged()
-    }
-
     /// Returns whether the group is open, so that a node may be running with it.
     pub(crate) fn is_open(&self) -> bool {
         self.group.is_open()
-    }
-
-    /// Like [`snapshot`](Storage::snapshot), but from the disk.
-    pub(crate) fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        snapshot::evict(&self.shared, &self.group);
-        self.snapshot()
     }
 
     /// Reads the damaged entries again, in case the error was temporary.
@@ -156,7 +145,7 @@ impl Storage for DiskReader {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let snapshot = snapshot::current(&self.shared, &self.group);
+        let snapshot = self.current_snapshot();
         let state = self.group.state.read();
         if state.is_snapshot_damaged() {
             Err(StorageError::Damaged(state.mark.snapshot.index))

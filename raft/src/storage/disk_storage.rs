@@ -7,13 +7,16 @@ use super::{
     error::OpenError,
     format::record::{Change, GroupFrame, Mark},
     groups::GroupLog,
-    snapshot::{self, DiskSaver},
+    snapshot::DiskSaver,
     writer::{invalid, open_log::OpenLog},
 };
 use crate::consensus::{
     Entries, EntryId, HardState, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StorageError,
     StorageWriter,
 };
+
+/// The size of the pieces in which a snapshot is copied.
+const COPY_BYTES: usize = 256 << 10;
 
 /// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots. See the
 /// [module](super) for how it works.
@@ -55,8 +58,8 @@ impl DiskStorage {
         membership: &Membership,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> Result<Snapshot, OpenError> {
-        snapshot::save(&self.log.shared, &self.group, last, membership, write)?;
-        snapshot::open(&self.log.shared, &self.group, last)
+        self.reader().save_snapshot(last, membership, write)?;
+        self.reader().open_snapshot(last)
     }
 
     /// Returns the id of the entry before `first`.
@@ -113,7 +116,10 @@ impl DiskStorage {
         if self.group.has_snapshot(snapshot.last) {
             return Ok(());
         }
-        snapshot::save_copy(&self.log.shared, &self.group, snapshot).map_err(OpenError::into_retryable)
+        let saved = self.reader().save_snapshot(snapshot.last, &snapshot.membership, |output| {
+            io::copy(&mut io::BufReader::with_capacity(COPY_BYTES, snapshot.data.open()?), output).map(drop)
+        });
+        saved.map_err(OpenError::into_retryable)
     }
 
     /// Returns where the log begins after a compaction to `snapshot` that keeps the `keep` entries before the
@@ -144,7 +150,11 @@ impl StorageWriter for DiskStorage {
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
         let last_entry = ready.entries.iter().rev().find_map(Entries::last_id);
         let last = last_entry.or(ready.snapshot.as_ref().map(|snapshot| snapshot.last));
-        check_commit(hard_state.commit, last.unwrap_or(self.last))?;
+        let (commit, end) = (hard_state.commit, last.unwrap_or(self.last));
+        // A log that lacks a committed entry could not be opened again.
+        if commit > end.index {
+            return Err(invalid(format!("entry {commit} is committed, but the log ends at {end}")));
+        }
         if let Some(last) = last {
             self.stage_entries(ready, hard_state)?;
             self.is_hard_state_dirty = false;
@@ -204,15 +214,15 @@ impl StorageWriter for DiskStorage {
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
-        Box::new(DiskSaver(Arc::clone(&self.log.shared), Arc::clone(&self.group)))
+        Box::new(DiskSaver(self.reader()))
     }
 
     fn on_compaction_needed(&mut self, call: Box<dyn Fn() + Send + Sync>) {
-        self.group.set_asks_for_snapshot(Some(call));
+        self.group.usage.lock().asks_for_snapshot = Some(call);
     }
 
     fn retain_kept_entries(&mut self, max_bytes: u64) {
-        self.group.set_retention_bytes(max_bytes);
+        self.group.usage.lock().retention_bytes = max_bytes;
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
@@ -225,19 +235,9 @@ impl StorageWriter for DiskStorage {
 
 impl Drop for DiskStorage {
     fn drop(&mut self) {
-        self.group.set_asks_for_snapshot(None);
-        self.group.set_retention_bytes(0);
-        debug_assert!(self.group.is_open(), "a group is open while it has a storage");
-        self.group.set_open(false);
+        let usage = std::mem::take(&mut *self.group.usage.lock());
+        debug_assert!(usage.is_open, "a group is open while it has a storage");
     }
-}
-
-/// Checks that a log which ends at `last` contains all committed entries. If it did not, it could not be opened again.
-fn check_commit(commit: LogIndex, last: EntryId) -> Result<(), StorageError> {
-    if commit > last.index {
-        return Err(invalid(format!("entry {commit} is committed, but the log ends at {last}")));
-    }
-    Ok(())
 }
 
 /// Checks that the runs follow each other and begin after `base`. No run has a gap in itself.

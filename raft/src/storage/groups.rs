@@ -2,13 +2,7 @@
 //!
 //! Recovery replays a write with the same function, [`Groups::apply`], with which the writer publishes it after its flush.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     format::record::{Frame, Record},
@@ -28,48 +22,27 @@ pub(super) struct GroupLog {
     pub(super) state: RwLock<LogState>,
     /// The snapshots of which there are files, including those that are not current.
     snapshots: Mutex<Vec<EntryId>>,
-    /// Whether a `DiskStorage` of this group is open.
-    is_open: AtomicBool,
-    /// Called to ask for a snapshot, when that would free much disk space.
-    asks_for_snapshot: Mutex<Option<Call>>,
-    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can stay.
-    retention_bytes: AtomicU64,
+    pub(super) usage: Mutex<Usage>,
 }
 
-type Call = Box<dyn Fn() + Send + Sync>;
+/// What the `DiskStorage` of a group has told the log. It is reset when the storage is dropped.
+#[derive(Default)]
+pub(super) struct Usage {
+    /// Whether a `DiskStorage` of this group is open.
+    pub(super) is_open: bool,
+    /// Called to ask for a snapshot, when that would free much disk space.
+    pub(super) asks_for_snapshot: Option<Box<dyn Fn() + Send + Sync>>,
+    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can stay.
+    pub(super) retention_bytes: u64,
+}
 
 impl GroupLog {
     pub(super) fn new(id: GroupId, state: LogState) -> Arc<Self> {
-        let (state, snapshots, is_open) = (RwLock::new(state), Mutex::default(), AtomicBool::new(false));
-        let (asks_for_snapshot, retention_bytes) = (Mutex::default(), AtomicU64::new(0));
-        Arc::new(Self { id, state, snapshots, is_open, asks_for_snapshot, retention_bytes })
-    }
-
-    pub(super) fn set_open(&self, is_open: bool) {
-        self.is_open.store(is_open, Ordering::Release);
+        Arc::new(Self { id, state: RwLock::new(state), snapshots: Mutex::default(), usage: Mutex::default() })
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
-    }
-
-    /// Sets the function that asks for a snapshot of this group.
-    pub(super) fn set_asks_for_snapshot(&self, call: Option<Call>) {
-        *self.asks_for_snapshot.lock() = call;
-    }
-
-    pub(super) fn ask_for_snapshot(&self) {
-        if let Some(call) = &*self.asks_for_snapshot.lock() {
-            call();
-        }
-    }
-
-    pub(super) fn set_retention_bytes(&self, bytes: u64) {
-        self.retention_bytes.store(bytes, Ordering::Release);
-    }
-
-    pub(super) fn retention_bytes(&self) -> u64 {
-        self.retention_bytes.load(Ordering::Acquire)
+        self.usage.lock().is_open
     }
 
     /// Adds a snapshot whose file is complete.

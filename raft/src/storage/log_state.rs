@@ -56,10 +56,6 @@ impl Part {
     fn end(&self) -> u64 {
         self.first.0 + self.positions.len() as u64
     }
-
-    fn holds_beyond(&self, index: LogIndex) -> bool {
-        self.end() > index.next().0
-    }
 }
 
 impl LogState {
@@ -193,7 +189,7 @@ impl LogState {
             return Err(format!("the log should begin after {base}, but ends at {}", self.last_id()));
         }
         self.base = base;
-        while self.parts.front().is_some_and(|part| !part.holds_beyond(base.index)) {
+        while self.parts.front().is_some_and(|part| part.end() <= base.index.next().0) {
             self.parts.pop_front();
         }
         while self.terms.get(1).is_some_and(|run| run.index <= base.index) {

@@ -117,7 +117,6 @@ mod writer;
 
 pub(crate) use self::disk_log::Room;
 
-pub(crate) use crate::env::sync_directories_above;
 #[allow(clippy::disallowed_types, reason = "this is where users find it")]
 pub use crate::env::{File, FileSystem, LocalFileSystem, OpenMode};
 pub use disk_log::DiskLog;

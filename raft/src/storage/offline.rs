@@ -10,10 +10,7 @@ use super::{
     options::OnDamage,
     recovery::{Listing, Reading, Replay, check_group},
     shared::Shared,
-    snapshot::{
-        self,
-        file::{Owner, SnapshotFile},
-    },
+    snapshot::file::{Owner, SnapshotFile},
 };
 use crate::{
     consensus::{EntryId, Snapshot},
@@ -121,6 +118,7 @@ impl OfflineLog {
 
     /// Opens the snapshot whose last entry is `last`.
     pub(crate) fn snapshot(&self, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
-        snapshot::open(&self.shared, &GroupLog::new(group, LogState::default()), last)
+        let group = GroupLog::new(group, LogState::default());
+        DiskReader { shared: Arc::clone(&self.shared), group }.open_snapshot(last)
     }
 }

@@ -21,7 +21,7 @@ use super::{
     segment::Segment,
     snapshot,
     summary::LogSummary,
-    writer::{invalid, open_log::Writing},
+    writer::{open_log::Writing, require},
 };
 use crate::{
     consensus::{
@@ -78,7 +78,7 @@ impl DiskLog {
 
     /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it cannot be opened.
     pub(crate) fn is_damaged(&self, group: GroupId) -> bool {
-        self.reader(group).is_ok_and(|reader| reader.is_some_and(|reader| reader.is_damaged()))
+        matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_damaged())
     }
 
     /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
@@ -270,7 +270,7 @@ impl DiskLog {
         write: SnapshotWriter,
         mut entries: Vec<Entry>,
     ) -> Result<(), StorageError> {
-        let (shared, log) = (&self.open.shared, &group.group);
+        let log = &group.group;
         let (base, end) = {
             let state = log.state.read();
             (state.base(), state.last_id())
@@ -290,7 +290,7 @@ impl DiskLog {
             require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing")?;
         }
         if last != EntryId::ZERO {
-            snapshot::save(shared, log, last, &membership, write).map_err(OpenError::into_retryable)?;
+            group.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
         }
         let mut writer = self.writer_of(log)?;
         let (before, replica, old, is_contained) = {
@@ -322,8 +322,7 @@ impl DiskLog {
         if old.index > log.state.read().mark.snapshot.index {
             // The node may make a snapshot at that entry again, and must not find the damaged file.
             log.remove_snapshot(old);
-            let shared = &self.open.shared;
-            snapshot::remove(shared, log.id, &[old]).unwrap_or_else(|error| shared.record_leftover(&error));
+            snapshot::remove(&self.open.shared, log.id, &[old]);
         }
     }
 
@@ -337,8 +336,4 @@ impl DiskLog {
         )?;
         Ok(writer)
     }
-}
-
-fn require(holds: bool, otherwise: &str) -> Result<(), StorageError> {
-    if holds { Ok(()) } else { Err(invalid(otherwise)) }
 }

@@ -17,10 +17,10 @@ use std::{
 
 use crate::{
     consensus::NodeId,
-    env::PerProcess,
+    env::{PerProcess, sync_directories_above},
     group::GroupId,
     runtime::wait_for_descriptor,
-    storage::{FileSystem, sync_directories_above},
+    storage::FileSystem,
     util::atomic_file,
 };
 

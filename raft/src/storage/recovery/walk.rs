@@ -91,7 +91,6 @@ pub(in crate::storage) struct Findings {
 /// A walk through one segment.
 pub(in crate::storage) struct Walk {
     window: Window,
-    on_damage: OnDamage,
     /// Up to this offset in the data zone, all writes are known to be durable, and the walk ends there.
     limit: Option<u64>,
     /// The place of the next write.
@@ -121,7 +120,7 @@ impl Walk {
             end: None,
             is_torn: false,
         };
-        let mut walk = Self { window, on_damage, limit, at, last: (at, None), is_done: false, findings };
+        let mut walk = Self { window, limit, at, last: (at, None), is_done: false, findings };
         for offset in starts.both() {
             if walk.window.bytes(offset, header.len() as u64)? != header {
                 walk.findings.restore(offset, header.clone(), Some("header"));
@@ -224,7 +223,7 @@ impl Walk {
         self.verify_entries(&mut write, if is_confirmed { Defect::Damaged } else { Defect::Unconfirmed })?;
         let heads = slots[0].head().zip(slots[1].head());
         // Without a server, nobody can fetch these entries, and a power failure must not need an operator.
-        let is_atomic = self.on_damage == OnDamage::Refuse || write.record.is_atomic;
+        let is_atomic = self.window.on_damage == OnDamage::Refuse || write.record.is_atomic;
         if is_atomic && !is_confirmed && heads.is_some() && !write.invalid.is_empty() {
             self.findings.is_torn = true;
             return Ok(None);

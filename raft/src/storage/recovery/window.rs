@@ -15,7 +15,7 @@ pub(super) struct Window {
     segment: Arc<Segment>,
     /// The real size of the file.
     pub(super) size: u64,
-    on_damage: OnDamage,
+    pub(super) on_damage: OnDamage,
     /// The offset and the bytes of each part.
     parts: [(u64, Vec<u8>); 2],
     /// The numbers of the pages that cannot be read. They appear as zeros.

@@ -6,14 +6,14 @@
 pub(crate) mod file;
 
 use std::{
-    io::{self, BufReader, Read, Write},
-    sync::{Arc, atomic::Ordering},
+    io::{self, Read, Write},
+    sync::atomic::Ordering,
 };
 
 use super::{
+    disk_reader::DiskReader,
     error::{IoContext, OpenError},
     format::file_names::{FileName, unfinished_copy},
-    groups::GroupLog,
     options::OnDamage,
     segment::remove_if_there,
     shared::Shared,
@@ -21,118 +21,94 @@ use super::{
 use crate::{
     consensus::{
         EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter,
-        StorageError,
+        Storage as _, StorageError,
     },
     env::OpenMode,
     group::GroupId,
 };
 use file::{CHUNK_BYTES, Owner, SnapshotFile, SnapshotFileWriter};
 
-/// The size of the pieces in which a snapshot is copied.
-const COPY_BYTES: usize = 256 << 10;
+impl DiskReader {
+    /// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
+    pub(super) fn save_snapshot(
+        &self,
+        last: EntryId,
+        membership: &Membership,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), OpenError> {
+        let Self { shared, group } = self;
+        let path = FileName::Snapshot(group.id, last).path(&shared.directory);
+        let number = shared.snapshots_begun.fetch_add(1, Ordering::Relaxed);
+        let temporary = unfinished_copy(&path, number);
+        let files = &*shared.files;
+        let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
+        let output =
+            SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
+        let written = output
+            .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
+            .context("write", &temporary);
+        let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
+        // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
+        named.inspect_err(|_| drop(files.remove(&temporary)))?;
+        shared.sync_directory()?;
+        group.add_snapshot(last);
+        Ok(())
+    }
 
-/// Copies a snapshot to a file in the log's directory, piece by piece, and makes it durable.
-pub(super) fn save_copy(shared: &Shared, group: &GroupLog, snapshot: &Snapshot) -> Result<(), OpenError> {
-    save(shared, group, snapshot.last, &snapshot.membership, |output| {
-        io::copy(&mut BufReader::with_capacity(COPY_BYTES, snapshot.data.open()?), output).map(|_| ())
-    })
-}
-
-/// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
-pub(super) fn save(
-    shared: &Shared,
-    group: &GroupLog,
-    last: EntryId,
-    membership: &Membership,
-    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<(), OpenError> {
-    let path = FileName::Snapshot(group.id, last).path(&shared.directory);
-    let number = shared.snapshots_begun.fetch_add(1, Ordering::Relaxed);
-    let temporary = unfinished_copy(&path, number);
-    let files = &*shared.files;
-    let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
-    let output =
-        SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
-    let written = output
-        .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
-        .context("write", &temporary);
-    let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-    // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
-    named.inspect_err(|_| drop(files.remove(&temporary)))?;
-    shared.sync_directory()?;
-    group.add_snapshot(last);
-    Ok(())
-}
-
-/// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
-pub(super) fn current(shared: &Arc<Shared>, group: &Arc<GroupLog>) -> Result<Option<Snapshot>, StorageError> {
-    loop {
-        let Some(last) = group.state.read().mark.snapshot() else { return Ok(None) };
-        match open(shared, group, last) {
-            Ok(snapshot) => return Ok(Some(snapshot)),
-            // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
-            // current one.
-            Err(_) if group.state.read().mark.snapshot != last => {}
-            Err(error) => return Err(error.into_retryable()),
+    /// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
+    pub(super) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        loop {
+            let Some(last) = self.group.state.read().mark.snapshot() else { return Ok(None) };
+            match self.open_snapshot(last) {
+                Ok(snapshot) => return Ok(Some(snapshot)),
+                // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
+                // current one.
+                Err(_) if self.group.state.read().mark.snapshot != last => {}
+                Err(error) => return Err(error.into_retryable()),
+            }
         }
     }
-}
 
-/// Opens the snapshot whose last entry is `last`.
-pub(super) fn open(
-    shared: &Arc<Shared>,
-    group: &Arc<GroupLog>,
-    last: EntryId,
-) -> Result<Snapshot, OpenError> {
-    let monitor = Monitor { shared: Arc::clone(shared), group: Arc::clone(group), last };
-    let file = SnapshotFile::open(
-        &*shared.files,
-        &shared.directory,
-        Owner { log: shared.log, group: group.id },
-        last,
-    );
-    let file = file.inspect_err(|error| monitor.record(error))?;
-    Ok(Snapshot {
-        last,
-        membership: file.membership.clone(),
-        data: SnapshotData::from_source(Monitored(file, monitor)),
-    })
-}
-
-/// Removes the current snapshot from the cache of the operating system.
-pub(super) fn evict(shared: &Shared, group: &GroupLog) {
-    let path = FileName::Snapshot(group.id, group.state.read().mark.snapshot).path(&shared.directory);
-    if let Ok(file) = shared.files.open(&path, OpenMode::Read) {
-        file.evict(0, file.size().unwrap_or_default());
+    /// Opens the snapshot whose last entry is `last`.
+    pub(super) fn open_snapshot(&self, last: EntryId) -> Result<Snapshot, OpenError> {
+        let owner = Owner { log: self.shared.log, group: self.group.id };
+        let file = SnapshotFile::open(&*self.shared.files, &self.shared.directory, owner, last);
+        let file = file.inspect_err(|error| self.record_snapshot_damage(last, error))?;
+        let membership = file.membership.clone();
+        let data = SnapshotData::from_source(Monitored { file, reader: self.clone(), last });
+        Ok(Snapshot { last, membership, data })
     }
-}
 
-/// Records in a group that its snapshot is damaged, whoever has found that out.
-#[derive(Clone)]
-struct Monitor {
-    shared: Arc<Shared>,
-    group: Arc<GroupLog>,
-    last: EntryId,
-}
+    /// Like [`snapshot`](crate::Storage::snapshot), but from the disk, and not from the cache of the operating system.
+    pub(crate) fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let name = FileName::Snapshot(self.group.id, self.group.state.read().mark.snapshot);
+        if let Ok(file) = self.shared.files.open(&name.path(&self.shared.directory), OpenMode::Read) {
+            file.evict(0, file.size().unwrap_or_default());
+        }
+        self.snapshot()
+    }
 
-impl Monitor {
-    fn record(&self, error: &OpenError) {
+    /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown that.
+    fn record_snapshot_damage(&self, last: EntryId, error: &OpenError) {
         let mut state = self.group.state.write();
-        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == self.last
-        {
-            state.damaged_snapshot = Some(self.last);
+        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == last {
+            state.damaged_snapshot = Some(last);
             self.shared.may_be_damaged.store(true, Ordering::Release);
         }
     }
 }
 
-/// The file of a snapshot, with its monitor.
+/// The file of a snapshot. Damage that any read finds is recorded in its group.
 #[derive(Clone)]
-struct Monitored(SnapshotFile, Monitor);
+struct Monitored {
+    file: SnapshotFile,
+    reader: DiskReader,
+    last: EntryId,
+}
 
 impl SnapshotSource for Monitored {
     fn size(&self) -> u64 {
-        self.0.size
+        self.file.size
     }
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
@@ -151,10 +127,11 @@ struct Chunks {
 
 impl Read for Chunks {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Monitored(file, monitor) = &self.source;
+        let Monitored { file, reader, last } = &self.source;
         if self.bytes.position() == self.bytes.get_ref().len() as u64 && self.next <= file.size / CHUNK_BYTES
         {
-            let chunk = file.chunk(self.next).inspect_err(|error| monitor.record(error));
+            let chunk =
+                file.chunk(self.next).inspect_err(|error| reader.record_snapshot_damage(*last, error));
             self.bytes = io::Cursor::new(chunk.map_err(io::Error::other)?);
             self.next += 1;
         }
@@ -162,16 +139,15 @@ impl Read for Chunks {
     }
 }
 
-/// Removes snapshots of a group.
-pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) -> Result<(), OpenError> {
-    for &last in snapshots {
-        remove_if_there(&*shared.files, &FileName::Snapshot(group, last).path(&shared.directory))?;
-    }
-    shared.sync_directory()
+/// Removes snapshots of a group. If that fails, their files remain until the log is opened again.
+pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) {
+    let mut paths = snapshots.iter().map(|last| FileName::Snapshot(group, *last).path(&shared.directory));
+    let removed = paths.try_for_each(|path| remove_if_there(&*shared.files, &path));
+    removed.and_then(|()| shared.sync_directory()).unwrap_or_else(|error| shared.record_leftover(&error));
 }
 
 /// Saves snapshots while the log is being written.
-pub(super) struct DiskSaver(pub(super) Arc<Shared>, pub(super) Arc<GroupLog>);
+pub(super) struct DiskSaver(pub(super) DiskReader);
 
 impl SnapshotSaver for DiskSaver {
     fn save(
@@ -180,9 +156,8 @@ impl SnapshotSaver for DiskSaver {
         membership: Membership,
         write: SnapshotWriter,
     ) -> Result<Snapshot, StorageError> {
-        let Self(shared, group) = self;
-        shared.check()?;
-        save(shared, group, last, &membership, write).map_err(OpenError::into_retryable)?;
-        open(shared, group, last).map_err(OpenError::into_retryable)
+        self.0.shared.check()?;
+        self.0.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
+        self.0.open_snapshot(last).map_err(OpenError::into_retryable)
     }
 }

@@ -42,14 +42,7 @@ pub(crate) struct BackgroundWorker {
 }
 
 /// A task of the background worker.
-enum Task {
-    /// Make a spare file.
-    Prepare,
-    /// Reuse or remove these segments, which are no longer needed.
-    Retire(Vec<Arc<Segment>>),
-    /// Removes snapshots of a group, which are no longer needed.
-    RemoveSnapshots(GroupId, Vec<EntryId>),
-}
+type Task = Box<dyn FnOnce(&TaskRunner) + Send>;
 
 struct TaskRunner {
     shared: Arc<Shared>,
@@ -113,7 +106,7 @@ impl BackgroundWorker {
             }
             spares.in_progress = true;
         }
-        self.give(Task::Prepare);
+        self.give(Box::new(TaskRunner::prepare_spare));
     }
 
     /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
@@ -159,7 +152,7 @@ impl BackgroundWorker {
         let tries_again = has_failed && !was_reported && !std::mem::replace(&mut spares.in_progress, true);
         drop(spares);
         if tries_again {
-            self.runner.execute(Task::Prepare);
+            self.runner.execute(Box::new(TaskRunner::prepare_spare));
         }
         self.failure()
     }
@@ -176,22 +169,22 @@ impl BackgroundWorker {
     /// Reuses or removes segments that are no longer needed.
     pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
-            self.give(Task::Retire(segments));
+            self.give(Box::new(|runner| segments.into_iter().for_each(|segment| runner.retire(segment))));
         }
     }
 
     /// Removes snapshots of a group, which are no longer needed.
     pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
         if !snapshots.is_empty() {
-            self.give(Task::RemoveSnapshots(group, snapshots));
+            self.give(Box::new(move |runner| snapshot::remove(&runner.shared, group, &snapshots)));
         }
     }
 
-    fn give(&self, order: Task) {
+    fn give(&self, task: Task) {
         match &self.tasks {
-            None => self.runner.execute(order),
+            None => self.runner.execute(task),
             Some(tasks) => {
-                if tasks.send(order).is_err() {
+                if tasks.send(task).is_err() {
                     // The background thread has panicked. From now on, segments are made by the calls that need them,
                     // and old ones are not removed.
                     self.runner.spares.lock().in_progress = false;
@@ -242,20 +235,8 @@ impl Spares {
 }
 
 impl TaskRunner {
-    fn execute(&self, order: Task) {
-        match order {
-            Task::Prepare => self.prepare_spare(),
-            Task::Retire(segments) => {
-                for segment in segments {
-                    self.retire(segment);
-                }
-            }
-            Task::RemoveSnapshots(group, snapshots) => {
-                if let Err(error) = snapshot::remove(&self.shared, group, &snapshots) {
-                    self.shared.record_leftover(&error);
-                }
-            }
-        }
+    fn execute(&self, task: Task) {
+        task(self);
         self.shared.check_free_space(self.segment_bytes);
     }
 

@@ -45,6 +45,10 @@ pub(super) fn invalid(what: impl Into<String>) -> StorageError {
     io::Error::new(io::ErrorKind::InvalidInput, what.into()).into()
 }
 
+pub(super) fn require(holds: bool, otherwise: &str) -> Result<(), StorageError> {
+    if holds { Ok(()) } else { Err(invalid(otherwise)) }
+}
+
 impl LogWriter {
     /// Stages a frame of a group with these entries. Changes to the next segment if it does not fit into the current one.
     ///

@@ -148,7 +148,8 @@ impl LogWriter {
         {
             return Some(state.mark.clone());
         }
-        (gc.excess_bytes >= log.retention_bytes()).then(|| Mark { base: snapshot, ..state.mark.clone() })
+        (gc.excess_bytes >= log.usage.lock().retention_bytes)
+            .then(|| Mark { base: snapshot, ..state.mark.clone() })
     }
 
     /// Looks for groups that keep old segments alive. Called after the log has changed to a new segment.
@@ -184,7 +185,7 @@ impl LogWriter {
                     self.shared.logger,
                     "{} still needs old files of the log, with {bytes} bytes -> ask for a snapshot", log.id
                 );
-                log.ask_for_snapshot();
+                log.usage.lock().asks_for_snapshot.iter().for_each(|ask| ask());
             }
         }
         self.segment_gc = plan;
