@@ -25,11 +25,6 @@ impl Pairs {
         let position = self.0.iter().position(|(name, _)| name == key)?;
         Some(self.0.remove(position).1)
     }
-
-    #[cfg(feature = "tracing")]
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
 }
 
 impl Serializer for Pairs {

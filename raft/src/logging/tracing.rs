@@ -18,7 +18,11 @@ impl Drain for Tracing {
 
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
         // Compute the fields only if a subscriber wants the event. `tracing` asks it before it reads the fields.
-        let fields = LazyCell::new(|| Fields::new(Pairs::of(record, of_logger)));
+        let fields = LazyCell::new(|| {
+            let mut pairs = Pairs::of(record, of_logger);
+            let (node, peer) = (pairs.take("node"), pairs.take("peer"));
+            Fields { node, peer, details: Some(pairs.to_string()).filter(|details| !details.is_empty()) }
+        });
         // Each level needs its own macro call, because `tracing` stores the level in a constant.
         macro_rules! event {
             ($level:ident) => {
@@ -48,14 +52,7 @@ impl Drain for Tracing {
 struct Fields {
     node: Option<String>,
     peer: Option<String>,
-    details: Option<Pairs>,
-}
-
-impl Fields {
-    fn new(mut pairs: Pairs) -> Self {
-        let (node, peer) = (pairs.take("node"), pairs.take("peer"));
-        Self { node, peer, details: Some(pairs).filter(|pairs| !pairs.is_empty()) }
-    }
+    details: Option<String>,
 }
 
 #[cfg(test)]

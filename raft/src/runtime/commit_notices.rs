@@ -73,27 +73,13 @@ fn tells(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
 /// Returns the commit index that the receiver learns from this message, if there is one. The leader never sends a
 /// commit index beyond the entries that the receiver has when it has processed the message.
 fn commit_of(envelope: &Envelope) -> Option<LogIndex> {
-    match &envelope.message {
-        Message::AppendRequest { commit, .. }
-        | Message::Heartbeat { commit, .. }
-        | Message::CommitNotice { commit } => Some(*commit),
-        Message::PreVoteRequest { .. }
-        | Message::PreVoteResponse { .. }
-        | Message::VoteRequest { .. }
-        | Message::VoteResponse { .. }
-        | Message::AppendAccepted { .. }
-        | Message::AppendRejected { .. }
-        | Message::VerifyMatch { .. }
-        | Message::EntriesLost { .. }
-        | Message::SnapshotRequest { .. }
-        | Message::HeartbeatResponse { .. }
-        | Message::Propose { .. }
-        | Message::ProposeRefused { .. }
-        | Message::TransferRequest
-        | Message::TimeoutNow
-        | Message::ReadIndex { .. }
-        | Message::ReadIndexResponse { .. } => None,
-    }
+    let (Message::AppendRequest { commit, .. }
+    | Message::Heartbeat { commit, .. }
+    | Message::CommitNotice { commit }) = envelope.message
+    else {
+        return None;
+    };
+    Some(commit)
 }
 
 #[cfg(test)]

@@ -23,16 +23,16 @@ use super::{
     metrics::NodeMetrics,
     node::{Node, Threads},
     options::Options,
-    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence, registry::Registration},
+    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
     running_node::{RunningNode, SnapshotThreads, Writing},
     shared::Shared,
     thread_role::{THREAD_ROLE, ThreadRole},
-    validate::{check_settings, check_storage_is_not_lost},
+    validate::check_settings,
     writer::Writer,
     writer_thread::WriterThread,
 };
 use crate::{
-    consensus::{Config, StorageWriter},
+    consensus::{Config, Storage as _, StorageWriter, Term},
     env::{
         channel::{Sender, unbounded},
         thread,
@@ -104,7 +104,7 @@ struct Inner {
     started: AtomicU64,
     clock: SystemClock,
     metrics: Arc<NodeMetrics>,
-    budget: Arc<MemoryBudget>,
+    budget: MemoryBudget,
 }
 
 /// The limit for the uncommitted commands of all nodes together, in bytes.
@@ -214,7 +214,9 @@ impl Host {
     ) -> Result<Node<S>, StartError> {
         let conditions = conditions.with_logger(conditions.logger().new(o!("node" => config.id.to_string())));
         check_settings(&config, &options, transport.max_message_bytes())?;
-        check_storage_is_not_lost(config.id, &storage, &transport)?;
+        if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
+            return Err(StartError::StorageLost { node: config.id });
+        }
         let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
         let (inner, to_loop) = (&self.inner, self.next_sender());
@@ -231,8 +233,7 @@ impl Host {
             Threads { main_loop: in_loop.1, others: parts, applier: Arc::clone(&applier), timeouts };
         // On a server, this group has the metadata, without which no other group can be found.
         let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::DEFAULT);
-        let registration =
-            detector.map(|thread| Registration::take(thread.registry(), transport.group(), to_loop.clone()));
+        let registration = detector.map(|thread| thread.register(transport.group(), to_loop.clone()));
         to_loop.send(Event::Start(Box::new(RunningNode {
             shared: Arc::clone(&shared),
             transport: Box::new(transport),

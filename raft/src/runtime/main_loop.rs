@@ -35,6 +35,7 @@ use super::{
     event::{Event, NodeKey, PeerEvent, Request},
     metrics::NodeMetrics,
     running_node::{RunningNode, Tasks},
+    status::NodeStatus,
     writer::WriteReport,
     writer_thread::WriterThread,
 };
@@ -221,7 +222,10 @@ impl RunningNode {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         self.begin_snapshot_task();
-        self.publish(is_tick || has_news || has_turned);
+        if is_tick || has_news || has_turned {
+            self.shared
+                .publish(NodeStatus { is_quiesced: self.quiescence.is_quiesced(), ..self.driver.status() });
+        }
 
         // A client that learns of a change may plan the next one from the status, so the status came first.
         let driver = &mut self.driver;

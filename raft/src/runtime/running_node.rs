@@ -25,7 +25,6 @@ use super::{
     quiesce::node::Quiescence,
     request::outcome::{Outcome, RefusalReason},
     shared::Shared,
-    status::NodeStatus,
     writer::{AnyWriter, WriteJob, WriteReport},
     writer_thread::WriteTask,
 };
@@ -202,13 +201,6 @@ impl RunningNode {
                 let made = SnapshotMade { result: Err(error.to_string()), is_copy: false };
                 self.shared.to_loop.control(Control::SnapshotMade(Box::new(made)));
             }
-        }
-    }
-
-    pub(super) fn publish(&self, is_due: bool) {
-        if is_due {
-            self.shared
-                .publish(NodeStatus { is_quiesced: self.quiescence.is_quiesced(), ..self.driver.status() });
         }
     }
 

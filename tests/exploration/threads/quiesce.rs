@@ -8,7 +8,7 @@ use crate::{
     env::sync::Mutex,
     explore,
     group::GroupId,
-    runtime::quiesce::registry::{Registration, Registry, SignalSink},
+    runtime::quiesce::registry::{Registration, Registry},
 };
 
 /// The failure detector of a server with one follower, whose leader is on another server. Its rules are those of the
@@ -56,18 +56,17 @@ impl FailureDetector {
 }
 
 /// The loop of the follower.
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Follower(Arc<Mutex<Vec<QuiesceSignal>>>);
 
-impl SignalSink for Follower {
-    fn call(&self, call: QuiesceSignal) {
-        self.0.lock().push(call);
-    }
-}
-
 impl Follower {
+    fn register(&self, registry: &Arc<Registry>) -> Registration {
+        let calls = Arc::clone(&self.0);
+        Registration::take(registry, GroupId, move |call| calls.lock().push(call))
+    }
+
     /// Handles all calls, in the order in which they arrived. Returns whether the node is quiesced then.
-    fn run(&self, registration: &Registration<Self>, mut is_quiesced: bool) -> bool {
+    fn run(&self, registration: &Registration, mut is_quiesced: bool) -> bool {
         let calls = std::mem::take(&mut *self.0.lock());
         for call in calls {
             if is_quiesced {
@@ -84,7 +83,7 @@ impl Follower {
 fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() {
     explore(3, || {
         let (registry, follower) = (Registry::new(FailureDetector::default()), Follower::default());
-        let registration = Registration::take(&registry, GroupId, follower.clone());
+        let registration = follower.register(&registry);
         let receiver = Arc::clone(&registry);
         let receiver = thread::spawn(move || receiver.change(FailureDetector::on_notice));
         let clock = thread::spawn(move || registry.change(FailureDetector::on_death_of_leader));
@@ -104,10 +103,10 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
 fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_asleep() {
     explore(3, || {
         let registry = Registry::new(FailureDetector::default());
-        let earlier = Registration::take(&registry, GroupId, Follower::default());
+        let earlier = Follower::default().register(&registry);
         let stop = thread::spawn(move || drop(earlier));
         let follower = Follower::default();
-        let registration = Registration::take(&registry, GroupId, follower.clone());
+        let registration = follower.register(&registry);
         registry.change(FailureDetector::on_notice);
         let is_quiesced = follower.run(&registration, false);
         stop.join().unwrap();

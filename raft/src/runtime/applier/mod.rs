@@ -228,7 +228,12 @@ impl<S: Machine> Applier<S> {
                 self.begin(Call::Restore, report)?;
                 // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
                 if last >= self.contains {
-                    self.restore(last, &data, report)?;
+                    let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
+                    self.state_machine.restore(last, &mut *contents)?;
+                    self.contains = last;
+                    self.state_machine.sync()?;
+                    self.activity.on_applied(last.index);
+                    report.restored += 1;
                 }
                 report.applied = Some(last.index);
             }
@@ -258,22 +263,6 @@ impl<S: Machine> Applier<S> {
         waiter.map_or(WakeUp::NOOP, |waiter| waiter.complete(outcomes))
     }
 
-    /// Replaces the state with that of a snapshot, which contains the log up to `last`.
-    fn restore(
-        &mut self,
-        last: EntryId,
-        data: &SnapshotData,
-        report: &mut ApplyReport,
-    ) -> Result<(), StopReason> {
-        let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
-        self.state_machine.restore(last, &mut *contents)?;
-        self.contains = last;
-        self.state_machine.sync()?;
-        self.activity.on_applied(last.index);
-        report.restored += 1;
-        Ok(())
-    }
-
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
     /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
@@ -281,7 +270,7 @@ impl<S: Machine> Applier<S> {
             // The driver did not know of the failure yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
         }
-        if self.state_machine.is_durable() && !plan.is_copy() {
+        if self.state_machine.is_durable() && plan.saver.is_some() {
             self.state_machine.sync()?;
             return Ok(checkpoint_marker());
         }

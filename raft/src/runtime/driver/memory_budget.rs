@@ -5,54 +5,45 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-/// The total size of the uncommitted commands on a host, and its limit.
+/// One share of a budget. All shares have the same limit and the same total.
 pub(crate) struct MemoryBudget {
     max: usize,
-    used: AtomicUsize,
-}
-
-/// The part of the budget that one node uses. By default there is no limit.
-#[derive(Default)]
-pub(crate) struct BudgetShare {
-    budget: Option<Arc<MemoryBudget>>,
+    /// The total size of the uncommitted commands of all shares.
+    used: Arc<AtomicUsize>,
+    /// The part of that total that this share has added.
     taken: usize,
 }
 
 impl MemoryBudget {
-    pub(crate) fn of(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, used: AtomicUsize::new(0) })
+    pub(crate) fn of(max: usize) -> Self {
+        Self { max, used: Arc::default(), taken: 0 }
     }
 
-    pub(crate) fn share(self: &Arc<Self>) -> BudgetShare {
-        BudgetShare { budget: Some(Arc::clone(self)), taken: 0 }
+    /// Returns another share of this budget, for another node.
+    pub(crate) fn share(&self) -> Self {
+        Self { max: self.max, used: Arc::clone(&self.used), taken: 0 }
     }
-}
 
-impl BudgetShare {
     /// Returns whether a node with `own` bytes of uncommitted commands may accept another one. A node without
     /// uncommitted commands always may, so that busy nodes do not block the others.
     pub(crate) fn has_room(&self, own: usize) -> bool {
-        let Some(budget) = self.budget.as_ref().filter(|_| own > 0) else { return true };
-        let others = budget.used.load(Ordering::Relaxed).saturating_sub(self.taken);
-        others.saturating_add(own) < budget.max
+        let others = self.used.load(Ordering::Relaxed).saturating_sub(self.taken);
+        own == 0 || others.saturating_add(own) < self.max
     }
 
     /// Updates the size of the node's uncommitted commands.
     pub(crate) fn settle(&mut self, own: usize) {
-        if let Some(budget) = self.budget.as_ref().filter(|_| own != self.taken) {
-            debug_assert!(
-                budget.used.load(Ordering::Relaxed) >= self.taken,
-                "the budget includes every share"
-            );
+        if own != self.taken {
+            debug_assert!(self.used.load(Ordering::Relaxed) >= self.taken, "the budget includes every share");
             // If the size has become smaller, this adds a negative number in two's complement. The sum itself is never
             // negative.
-            budget.used.fetch_add(own.wrapping_sub(self.taken), Ordering::Relaxed);
+            self.used.fetch_add(own.wrapping_sub(self.taken), Ordering::Relaxed);
             self.taken = own;
         }
     }
 }
 
-impl Drop for BudgetShare {
+impl Drop for MemoryBudget {
     fn drop(&mut self) {
         self.settle(0);
     }

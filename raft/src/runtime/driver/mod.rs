@@ -45,6 +45,7 @@ use crate::{
     consensus::{
         Config, EntryId, Envelope, Leadership, LogIndex, NodeId, RawNode, StateRole, Storage, StorageWriter,
     },
+    env::sync::Mutex,
     group::GroupId,
     health::Conditions,
 };
@@ -105,13 +106,8 @@ impl Driver {
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
         let applier = Applier::new(state_machine, contains);
         applier.activity.on_applied(index);
-        let compaction = Compaction::new(
-            context.options.compact_after_bytes,
-            seed,
-            snapshot_index,
-            index,
-            storage.snapshot_saver(),
-        );
+        let compaction = Compaction::new(context.options.compact_after_bytes, seed, snapshot_index, index);
+        let saver = Arc::new(Mutex::new(storage.snapshot_saver()));
         let driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
@@ -120,7 +116,7 @@ impl Driver {
             reads: Reads::default(),
             membership: MembershipChanges::new(raw.hard_state().commit),
             transfers: Transfers::default(),
-            snapshots: Snapshots { compaction, copies, task: None },
+            snapshots: Snapshots { compaction, saver, copies, task: None },
             contacts: Contacts::default(),
             guards,
             log_clock,
@@ -136,7 +132,8 @@ impl Driver {
         self.proposals.on_tick(context);
         self.reads.on_tick(raw, &self.dispatch, context.now());
         self.membership.on_tick(context.now());
-        self.snapshots.on_tick();
+        self.snapshots.compaction.on_tick();
+        self.snapshots.copies.on_tick();
         context.check_conditions(raw, &self.contacts);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
@@ -206,7 +203,7 @@ impl Driver {
             && !self.proposals.is_paused()
             && self.dispatch.applied == self.dispatch.last.index
             && self.writes.is_idle()
-            && self.snapshots.is_idle(&self.dispatch)
+            && self.snapshots.compaction.is_idle(self.dispatch.failure.is_some())
             && self.membership.is_idle()
             && self.transfers.is_idle()
             && self.raw.can_quiesce(|node| self.contacts.is_silent(node, &self.context))

@@ -8,7 +8,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use super::{context::Context, memory_budget::BudgetShare, pending_proposals::PendingProposals};
+use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::PendingProposals};
 use crate::{
     consensus::{
         Entries, EntryId, EntryKind, Envelope, ForwardId, LogIndex, Message, ProposeError, Proposed, RawNode,
@@ -43,7 +43,7 @@ pub(crate) struct Proposals {
     /// The number of commands whose clients the applier has.
     pub(super) dispatched: usize,
     pause: Option<Pause>,
-    pub(crate) budget: BudgetShare,
+    pub(crate) budget: MemoryBudget,
     pub(crate) check: Check,
     /// The number of forwarded commands that the state machine did not know.
     unknown: u64,
@@ -60,7 +60,7 @@ struct Pause {
 impl Proposals {
     /// `committed` is the last entry that the state machine contains at the start.
     pub(super) fn new(committed: EntryId, check: Check) -> Self {
-        let (pending, budget) = (PendingProposals::new(committed), BudgetShare::default());
+        let (pending, budget) = (PendingProposals::new(committed), MemoryBudget::of(usize::MAX));
         Self {
             queue: VecDeque::new(),
             queued: 0,

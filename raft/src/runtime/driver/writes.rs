@@ -97,7 +97,8 @@ impl Writes {
         context.counters.syncs += report.syncs;
         if let Some(reason) = report.shortage.take() {
             raw.set_storage_full(true);
-            let full = self.out_of_space.get_or_insert_with(|| OutOfSpace::new(Arc::clone(&reason)));
+            let first = OutOfSpace { reason: Arc::clone(&reason), attempts: 0, next_attempt: 0, wait: 0 };
+            let full = self.out_of_space.get_or_insert(first);
             full.reason = reason;
             full.warn(context);
         } else if self.out_of_space.take().is_some() {
@@ -133,26 +134,14 @@ impl Writes {
 }
 
 impl OutOfSpace {
-    const fn new(reason: Arc<io::Error>) -> Self {
-        Self { reason, attempts: 0, next_attempt: 0, wait: 0 }
-    }
-
     fn warn(&self, context: &Context) {
-        let (conditions, error) = (&context.conditions, &self.reason);
-        if lacks_descriptor(error) {
-            raise!(
-                conditions,
-                Kind::DiskFull,
-                "this process has no free file descriptor, so this node refuses commands: raise `ulimit -n`, or close \
-                 some files ({error})"
-            );
+        let problem = if lacks_descriptor(&self.reason) {
+            "this process has no free file descriptor, so this node refuses commands: raise `ulimit -n`, or close \
+             some files"
         } else {
-            raise!(
-                conditions,
-                Kind::DiskFull,
-                "the disk is full, so this node refuses commands: free some space ({error})"
-            );
-        }
+            "the disk is full, so this node refuses commands: free some space"
+        };
+        raise!(context.conditions, Kind::DiskFull, "{problem} ({})", self.reason);
     }
 }
 

@@ -189,8 +189,5 @@ fn change_of(steps: Vec<ChangeStep>) -> ConfChange {
 }
 
 fn added_voter(step: &ChangeStep) -> Option<NodeId> {
-    match step {
-        ChangeStep::AddVoter(node) => Some(*node),
-        ChangeStep::AddLearner(_) | ChangeStep::Remove(_) => None,
-    }
+    if let ChangeStep::AddVoter(node) = step { Some(*node) } else { None }
 }

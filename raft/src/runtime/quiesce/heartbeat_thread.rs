@@ -9,12 +9,13 @@ use std::{
 use crate::{
     consensus::NodeId,
     env::thread,
+    group::GroupId,
     runtime::{
         clock::{Clock as _, SystemClock},
         event::{Control, LoopSender},
         quiesce::{
-            FailureDetector, QuiesceSignal,
-            registry::{Registry, SignalSink},
+            FailureDetector,
+            registry::{Registration, Registry},
         },
     },
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
@@ -23,7 +24,7 @@ use crate::{
 
 /// Watches other servers for the nodes of this one. The thread ends when this is dropped.
 pub(crate) struct HeartbeatThread {
-    registry: Arc<Registry<LoopSender>>,
+    registry: Arc<Registry>,
     clock: SystemClock,
     /// Dropping this ends the thread.
     _alive: LatchGuard,
@@ -53,33 +54,22 @@ impl HeartbeatThread {
             while !end.wait(interval)
                 && let Some(own) = own.upgrade()
             {
-                own.turn(transport.as_ref());
+                // Wake the nodes whose time has come, and send the next server heartbeats.
+                let now = clock.now();
+                let heartbeats = own.registry.change(|detector, calls| detector.turn(now, calls));
+                let Some(transport) = &transport else { continue };
+                for (server, heartbeat) in heartbeats {
+                    transport.send_server_heartbeat(server, heartbeat);
+                }
             }
         };
         thread::spawn("quorate-heartbeat", run)?;
         Ok(heartbeat_thread)
     }
 
-    /// Returns the place where nodes register.
-    pub(crate) fn registry(&self) -> &Arc<Registry<LoopSender>> {
-        &self.registry
-    }
-
-    /// Wakes the nodes whose time has come, and sends the next server heartbeats.
-    fn turn(&self, transport: Option<&impl HeartbeatTransport>) {
-        let now = self.clock.now();
-        let heartbeats = self.registry.change(|detector, calls| detector.turn(now, calls));
-        if let Some(transport) = transport {
-            heartbeats
-                .into_iter()
-                .for_each(|(server, heartbeat)| transport.send_server_heartbeat(server, heartbeat));
-        }
-    }
-}
-
-impl SignalSink for LoopSender {
-    fn call(&self, call: QuiesceSignal) {
-        self.control(Control::Quiesce(call));
+    /// Registers a node of `group`, whose loop then gets the calls of the failure detector.
+    pub(crate) fn register(&self, group: GroupId, to_loop: LoopSender) -> Registration {
+        Registration::take(&self.registry, group, move |call| to_loop.control(Control::Quiesce(call)))
     }
 }
 

@@ -80,6 +80,7 @@ use crate::{
 const GROUPS_MAX: usize = 1 << 18;
 
 /// The information of one server about the others, and about its own quiesced nodes.
+#[derive(Default)]
 pub(crate) struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
     boot_id: u64,
@@ -136,14 +137,7 @@ impl FailureDetector {
     /// Creates the failure detector of a server that starts at `now`. `boot_id` must be a random number.
     #[must_use]
     pub(crate) fn new(boot_id: u64, timeout: Duration, now: Duration) -> Self {
-        Self {
-            boot_id,
-            timeout,
-            servers: BTreeMap::new(),
-            groups: BTreeMap::new(),
-            timers: BTreeSet::new(),
-            now,
-        }
+        Self { boot_id, timeout, now, ..Self::default() }
     }
 
     /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a group with

@@ -8,10 +8,7 @@ use std::time::Duration;
 use super::{QuiesceSignal, SilenceAction, registry::Registration};
 use crate::{
     consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole, Term},
-    runtime::{
-        driver::{Driver, log_time::LogClock},
-        event::LoopSender,
-    },
+    runtime::driver::{Driver, log_time::LogClock},
     transport::heartbeat::QuiesceNotice,
 };
 
@@ -20,7 +17,7 @@ use crate::{
 pub(crate) struct Quiescence {
     /// The node's registration with the server's failure detector. Without one, it never quiesces. Dropping it wakes the
     /// followers that rely on this node.
-    registration: Option<Registration<LoopSender>>,
+    registration: Option<Registration>,
     /// The term and the last index of the node when it quiesced. `None` while it is awake.
     quiesced_at: Option<(Term, LogIndex)>,
     /// Whether something has arrived since the last update that must wake the node.
@@ -35,7 +32,7 @@ pub(crate) struct Quiescence {
 }
 
 impl Quiescence {
-    pub(crate) fn new(registration: Option<Registration<LoopSender>>) -> Self {
+    pub(crate) fn new(registration: Option<Registration>) -> Self {
         Self { registration, ..Self::default() }
     }
 
@@ -115,7 +112,12 @@ impl Quiescence {
         {
             // A node that was just woken must not quiesce again because of an old report that its leader is quiesced.
             let at = (self.quiesced_since.is_none() && is_idle()).then_some((term, last));
-            Some(on_silence(registration, raw, at))
+            // The leader may be quiesced or dead, or there may be none. The failure detector knows which.
+            Some(registration.ask(|group, detector| {
+                let server = |node: NodeId| group.server_of(node);
+                let others = raw.membership().members().filter(|node| *node != raw.id());
+                detector.on_silence(group, raw.leader().map(server), at, others.map(server))
+            }))
         } else {
             None
         };
@@ -157,12 +159,7 @@ impl Quiescence {
 }
 
 /// Asks the failure detector whether an idle leader may quiesce. If so, its followers are told.
-fn may_leader_quiesce(
-    registration: &Registration<LoopSender>,
-    driver: &Driver,
-    term: Term,
-    last: LogIndex,
-) -> bool {
+fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, last: LogIndex) -> bool {
     let (raw, is_silent) = (&driver.raw, |node| driver.contacts.is_silent(node, &driver.context));
     registration.ask(|group, detector| {
         // A learner that starts late knows only the initial members, so it may be unable to wake this leader.
@@ -174,20 +171,6 @@ fn may_leader_quiesce(
         let members: Vec<_> = others.map(|node| (group.server_of(node), !is_silent(node))).collect();
         let wake_after = driver.log_clock.as_ref().and_then(LogClock::wake_after);
         detector.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, wake_after)
-    })
-}
-
-/// Asks the failure detector what to do because nothing was heard from a leader. It may be quiesced or dead, or there may be
-/// none. `at` is the position of the node, if it may quiesce.
-fn on_silence(
-    registration: &Registration<LoopSender>,
-    raw: &RawNode,
-    at: Option<(Term, LogIndex)>,
-) -> SilenceAction {
-    registration.ask(|group, detector| {
-        let server = |node: NodeId| group.server_of(node);
-        let others = raw.membership().members().filter(|node| *node != raw.id());
-        detector.on_silence(group, raw.leader().map(server), at, others.map(server))
     })
 }
 

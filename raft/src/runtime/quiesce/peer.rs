@@ -14,8 +14,8 @@ const UPDATES_MAX: usize = 4096;
 /// Another server with which server heartbeats are exchanged.
 pub(super) struct Peer {
     liveness: Liveness,
-    /// The last server heartbeat that arrived from it.
-    heard: Option<LastHeartbeat>,
+    /// The boot id and the number of the last server heartbeat that arrived from it.
+    heard: Option<(u64, u64)>,
     /// The number of the last server heartbeat that was sent to it.
     sent: u64,
     /// The news for this server: the latest for each group. Without a notice, the group is awake.
@@ -29,14 +29,9 @@ pub(super) struct Peer {
 enum Liveness {
     /// This server has sent server heartbeats to it since this time, and none has arrived from it yet.
     Unknown(Duration),
-    Alive,
+    /// The last server heartbeat arrived from it at this time.
+    Alive(Duration),
     Dead,
-}
-
-struct LastHeartbeat {
-    boot_id: u64,
-    number: u64,
-    at: Duration,
 }
 
 impl Peer {
@@ -51,7 +46,7 @@ impl Peer {
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        self.liveness == Liveness::Alive
+        matches!(self.liveness, Liveness::Alive(_))
     }
 
     pub(super) fn is_dead(&self) -> bool {
@@ -62,11 +57,7 @@ impl Peer {
     /// if this process was suspended and could not receive any.
     pub(super) fn check_timeout(&mut self, now: Duration, timeout: Duration, was_suspended: bool) -> bool {
         let was_alive = self.is_alive();
-        let since = match (self.liveness, &self.heard) {
-            (Liveness::Unknown(since), _) => since,
-            (Liveness::Alive, Some(heard)) => heard.at,
-            (Liveness::Alive, None) | (Liveness::Dead, _) => return false,
-        };
+        let (Liveness::Unknown(since) | Liveness::Alive(since)) = self.liveness else { return false };
         if was_suspended || now.saturating_sub(since) >= timeout {
             self.liveness = Liveness::Dead;
         }
@@ -75,9 +66,7 @@ impl Peer {
 
     /// Returns whether a later server heartbeat of the same process has already arrived.
     pub(super) fn is_old(&self, heartbeat: &ServerHeartbeat) -> bool {
-        self.heard
-            .as_ref()
-            .is_some_and(|heard| heard.boot_id == heartbeat.boot_id && heard.number >= heartbeat.number)
+        self.heard.is_some_and(|(boot_id, number)| boot_id == heartbeat.boot_id && number >= heartbeat.number)
     }
 
     /// Processes a server heartbeat. Returns whether the nodes that rely on the server must wake up, because it was not
@@ -85,11 +74,9 @@ impl Peer {
     pub(super) fn receive(&mut self, heartbeat: &ServerHeartbeat, now: Duration) -> bool {
         let was_alive = self.is_alive();
         let (boot_id, number) = (heartbeat.boot_id, heartbeat.number);
-        let follows =
-            |heard: &LastHeartbeat| heard.boot_id == boot_id && heard.number.checked_add(1) == Some(number);
-        let has_heard_all = self.heard.as_ref().is_some_and(follows);
-        self.heard = Some(LastHeartbeat { boot_id, number, at: now });
-        self.liveness = Liveness::Alive;
+        let before = self.heard.replace((boot_id, number));
+        let has_heard_all = number.checked_sub(1).is_some_and(|previous| before == Some((boot_id, previous)));
+        self.liveness = Liveness::Alive(now);
         !was_alive || !has_heard_all
     }
 

@@ -10,26 +10,23 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{FailureDetector, QuiesceSignal, QuiesceSignals};
 use crate::{env::sync::Mutex, group::GroupId};
 
-/// A channel into the loop of a node.
-pub(crate) trait SignalSink {
-    /// Passes on a call of the failure detector.
-    fn call(&self, call: QuiesceSignal);
-}
+/// Passes a call of the failure detector on to the loop of a node.
+type SignalSink = Arc<dyn Fn(QuiesceSignal) + Send + Sync>;
 
 /// The failure detector of a server, and the registered nodes.
-pub(crate) struct Registry<N> {
+pub(crate) struct Registry {
     detector: Mutex<FailureDetector>,
-    nodes: Mutex<BTreeMap<GroupId, Arc<N>>>,
+    nodes: Mutex<BTreeMap<GroupId, SignalSink>>,
 }
 
 /// The registration of a node. Dropping it ends the registration.
-pub(crate) struct Registration<N: SignalSink> {
+pub(crate) struct Registration {
     group: GroupId,
-    registry: Arc<Registry<N>>,
-    node: Arc<N>,
+    registry: Arc<Registry>,
+    node: SignalSink,
 }
 
-impl<N: SignalSink> Registry<N> {
+impl Registry {
     pub(crate) fn new(detector: FailureDetector) -> Arc<Self> {
         Arc::new(Self { detector: Mutex::new(detector), nodes: Mutex::default() })
     }
@@ -41,17 +38,21 @@ impl<N: SignalSink> Registry<N> {
         if !calls.is_empty() {
             let nodes = self.nodes.lock();
             for (group, call) in calls {
-                nodes.get(&group).into_iter().for_each(|node| node.call(call));
+                nodes.get(&group).into_iter().for_each(|node| node(call));
             }
         }
         result
     }
 }
 
-impl<N: SignalSink> Registration<N> {
+impl Registration {
     /// Registers a node of `group`.
-    pub(crate) fn take(registry: &Arc<Registry<N>>, group: GroupId, node: N) -> Self {
-        let node = Arc::new(node);
+    pub(crate) fn take(
+        registry: &Arc<Registry>,
+        group: GroupId,
+        node: impl Fn(QuiesceSignal) + Send + Sync + 'static,
+    ) -> Self {
+        let node: SignalSink = Arc::new(node);
         let before = registry.nodes.lock().insert(group, Arc::clone(&node));
         // Drop this after the lock is released, because this may drop the earlier node itself.
         drop(before);
@@ -64,7 +65,7 @@ impl<N: SignalSink> Registration<N> {
     }
 }
 
-impl<N: SignalSink> Drop for Registration<N> {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut nodes = self.registry.nodes.lock();
         // Another node of the same group may have been registered in its place.

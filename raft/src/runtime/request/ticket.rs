@@ -56,9 +56,7 @@ pub(crate) struct Completion<T> {
 }
 
 /// Holds the outcome until the client takes it.
-struct Slot<T> {
-    state: Mutex<State<T>>,
-}
+type Slot<T> = Mutex<State<T>>;
 
 /// Dropping this wakes the client that waits for an outcome.
 pub(crate) struct WakeUp(Option<Sleeper>);
@@ -71,8 +69,8 @@ enum Sleeper {
 type Callback<T> = Box<dyn FnOnce(Outcome<T>) + Send>;
 
 enum State<T> {
-    Waiting,
-    Awaited(Sleeper),
+    /// With the thread or the task to wake, if one waits.
+    Waiting(Option<Sleeper>),
     Called(Callback<T>),
     Done(Outcome<T>),
     Taken,
@@ -81,7 +79,9 @@ enum State<T> {
 impl<T> Ticket<T> {
     /// Returns the ticket of a request that was refused before it reached a node.
     pub(crate) fn refused(reason: RefusalReason) -> Self {
-        Self { slot: Slot::new(State::Done(Outcome::refused(reason, None))), applier: ThreadRole::None }
+        let (completion, ticket) = Completion::ticket();
+        completion.complete(Outcome::refused(reason, None));
+        ticket
     }
 
     /// Waits for the outcome, at most for `timeout`.
@@ -95,7 +95,7 @@ impl<T> Ticket<T> {
         let timeout = if self.applier.needs_this_thread() { Duration::ZERO } else { timeout };
         loop {
             let time_left = timeout.saturating_sub(begin.elapsed());
-            let polled = self.slot.poll(|| Sleeper::Thread(current()));
+            let polled = poll(&self.slot, || Sleeper::Thread(current()));
             match polled {
                 Poll::Ready(Some(outcome)) => return Ok(outcome),
                 Poll::Pending if !time_left.is_zero() => park_timeout(time_left),
@@ -106,14 +106,14 @@ impl<T> Ticket<T> {
 
     /// Takes the outcome if it has arrived. It can be taken only once.
     pub fn try_take(&mut self) -> Option<Outcome<T>> {
-        self.slot.state.lock().take()
+        self.slot.lock().take()
     }
 
     /// Calls `callback` with the outcome. If that has arrived already, this thread calls it now. Otherwise a thread of
     /// the node calls it later, so it must be short and must not block. It is not called if the outcome was [taken](Self::try_take)
     /// before.
     pub fn on_done(self, callback: impl FnOnce(Outcome<T>) + Send + 'static) {
-        let mut state = self.slot.state.lock();
+        let mut state = self.slot.lock();
         match state.take() {
             Some(outcome) => {
                 drop(state);
@@ -130,7 +130,7 @@ impl<T> Future for Ticket<T> {
 
     /// After the outcome was taken, the future stays pending for ever.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome<T>> {
-        match self.slot.poll(|| Sleeper::Task(context.waker().clone())) {
+        match poll(&self.slot, || Sleeper::Task(context.waker().clone())) {
             Poll::Ready(Some(outcome)) => Poll::Ready(outcome),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
@@ -145,7 +145,7 @@ impl<T> Completion<T> {
 
     /// Like [`ticket`](Self::ticket), for a request to the node with this applier.
     pub(crate) fn ticket_of(applier: ThreadRole) -> (Self, Ticket<T>) {
-        let slot = Slot::new(State::Waiting);
+        let slot = Arc::new(Slot::new(State::Waiting(None)));
         (Self { slot: Some(Arc::clone(&slot)), is_in_doubt: false }, Ticket { slot, applier })
     }
 
@@ -167,13 +167,13 @@ impl<T> Completion<T> {
 
     /// Like [`complete`](Self::complete), but a thread that waits is woken only when the result is dropped.
     pub(crate) fn fill(mut self, outcome: Outcome<T>) -> WakeUp {
-        self.slot.take().map_or(WakeUp::NOOP, |slot| slot.fill(outcome))
+        self.slot.take().map_or(WakeUp::NOOP, |slot| fill(&slot, outcome))
     }
 }
 
 impl<T> Drop for Completion<T> {
     fn drop(&mut self) {
-        drop(self.slot.take().map(|slot| slot.fill(stopped(self.is_in_doubt))));
+        drop(self.slot.take().map(|slot| fill(&slot, stopped(self.is_in_doubt))));
     }
 }
 
@@ -195,7 +195,7 @@ impl<T> State<T> {
     fn take(&mut self) -> Option<Outcome<T>> {
         match std::mem::replace(self, Self::Taken) {
             Self::Done(outcome) => Some(outcome),
-            other @ (Self::Waiting | Self::Awaited(_) | Self::Called(_) | Self::Taken) => {
+            other @ (Self::Waiting(_) | Self::Called(_) | Self::Taken) => {
                 *self = other;
                 None
             }
@@ -203,49 +203,31 @@ impl<T> State<T> {
     }
 }
 
-impl<T> Slot<T> {
-    fn new(state: State<T>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::new(state) })
+/// Takes the outcome, or returns `None` if it was taken before. If there is no outcome yet, records which thread or
+/// task to wake.
+fn poll<T>(slot: &Slot<T>, sleeper: impl FnOnce() -> Sleeper) -> Poll<Option<Outcome<T>>> {
+    let mut state = slot.lock();
+    if let State::Waiting(waiting) = &mut *state {
+        *waiting = Some(sleeper());
+        return Poll::Pending;
     }
+    Poll::Ready(state.take())
+}
 
-    /// Returns whether there is an outcome, or was one.
-    fn is_settled(&self) -> bool {
-        matches!(*self.state.lock(), State::Done(_) | State::Taken)
+/// Stores the outcome, or passes it to the callback.
+fn fill<T>(slot: &Slot<T>, outcome: Outcome<T>) -> WakeUp {
+    let mut state = slot.lock();
+    if let State::Waiting(sleeper) = &mut *state {
+        let wake_up = WakeUp(sleeper.take());
+        *state = State::Done(outcome);
+        return wake_up;
     }
-
-    /// Takes the outcome, or returns `None` if it was taken before. If there is no outcome yet, records which thread or
-    /// task to wake.
-    fn poll(&self, sleeper: impl FnOnce() -> Sleeper) -> Poll<Option<Outcome<T>>> {
-        let mut state = self.state.lock();
-        match state.take() {
-            Some(outcome) => Poll::Ready(Some(outcome)),
-            None if matches!(*state, State::Taken) => Poll::Ready(None),
-            None => {
-                *state = State::Awaited(sleeper());
-                Poll::Pending
-            }
-        }
+    // A slot is filled only once, so it has a callback.
+    if let State::Called(callback) = std::mem::replace(&mut *state, State::Taken) {
+        drop(state);
+        call(callback, outcome);
     }
-
-    /// Stores the outcome, or passes it to the callback.
-    fn fill(&self, outcome: Outcome<T>) -> WakeUp {
-        let mut state = self.state.lock();
-        match std::mem::replace(&mut *state, State::Taken) {
-            State::Called(callback) => {
-                drop(state);
-                call(callback, outcome);
-                WakeUp::NOOP
-            }
-            State::Awaited(sleeper) => {
-                *state = State::Done(outcome);
-                WakeUp(Some(sleeper))
-            }
-            State::Waiting | State::Done(_) | State::Taken => {
-                *state = State::Done(outcome);
-                WakeUp::NOOP
-            }
-        }
-    }
+    WakeUp::NOOP
 }
 
 impl WakeUp {
@@ -270,6 +252,7 @@ impl Drop for WakeUp {
 
 impl<T> fmt::Debug for Ticket<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ticket").field("is_done", &self.slot.is_settled()).finish()
+        let is_done = matches!(*self.slot.lock(), State::Done(_) | State::Taken);
+        f.debug_struct("Ticket").field("is_done", &is_done).finish()
     }
 }

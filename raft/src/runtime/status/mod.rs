@@ -12,7 +12,7 @@ use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
     ProgressState,
-    consensus::{Membership, NodeId, StateRole, Status},
+    consensus::{NodeId, Status},
     health::Conditions,
     state_machine::SessionUsage,
 };
@@ -151,18 +151,16 @@ impl NodeStatus {
     /// Returns whether anything has changed since `before` that
     /// [`Handle::status_changes`](super::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
-        self.watched() != before.watched() || self.failure != before.failure
+        let watched = |it: &Self| (it.core.leader, it.core.role, it.is_storage_full, it.stopped.is_some());
+        watched(self) != watched(before)
+            || self.core.membership != before.core.membership
+            || self.silent_members != before.silent_members
+            || self.failure != before.failure
     }
 
     /// Returns the index of the last entry that the state machine has applied.
     pub(crate) fn applied(&self) -> u64 {
         self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.saturating_sub(1))
-    }
-
-    fn watched(&self) -> (Option<NodeId>, StateRole, &Membership, &[NodeId], bool, bool) {
-        let core = &self.core;
-        let (is_full, has_stopped) = (self.is_storage_full, self.stopped.is_some());
-        (core.leader, core.role, &core.membership, &self.silent_members, is_full, has_stopped)
     }
 
     /// Returns whether to wake the threads that wait for changes of the status, or for a leadership guard.

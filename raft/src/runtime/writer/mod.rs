@@ -223,7 +223,10 @@ impl<W: StorageWriter> Writer<W> {
             }
             self.report.syncs += 1;
         }
-        self.report.add(&std::mem::take(&mut self.staged));
+        let written = std::mem::take(&mut self.staged);
+        self.report.number = self.report.number.max(written.number);
+        self.report.readys += written.readys;
+        self.report.entries += written.entries;
         Ok(())
     }
 }
@@ -244,14 +247,6 @@ impl Staged {
         self.readys += 1;
         self.entries += ready.entries.iter().map(|run| run.len() as u64).sum::<u64>();
         self.must_sync |= ready.must_sync;
-    }
-}
-
-impl WriteReport {
-    fn add(&mut self, written: &Staged) {
-        self.number = self.number.max(written.number);
-        self.readys += written.readys;
-        self.entries += written.entries;
     }
 }
 

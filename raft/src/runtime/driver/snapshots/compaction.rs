@@ -5,15 +5,13 @@
 //! continue after the snapshot that it gets. So the leader keeps the entries that its followers still need, up to a
 //! limit: see [`Options::catch_up_log_bytes`].
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
-use super::SharedSaver;
 use crate::{
-    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot, SnapshotSaver},
-    env::sync::Mutex,
+    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot},
     runtime::{options::Options, writer::WriteJob},
 };
 
@@ -47,7 +45,6 @@ pub(crate) struct Compaction {
     retry_in: Option<u64>,
     /// The entries up to here must leave the log, because no node may apply them again.
     pub(super) discarded: LogIndex,
-    saver: SharedSaver,
 }
 
 /// An index up to which the log may be compacted.
@@ -61,13 +58,7 @@ struct CompactionPoint {
 impl Compaction {
     /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot, and
     /// `applied` the last entry that the state machine contains.
-    pub(crate) fn new(
-        after_bytes: usize,
-        seed: u64,
-        snapshot_index: LogIndex,
-        applied: LogIndex,
-        saver: Box<dyn SnapshotSaver>,
-    ) -> Self {
+    pub(crate) fn new(after_bytes: usize, seed: u64, snapshot_index: LogIndex, applied: LogIndex) -> Self {
         let mut compaction = Self {
             after_bytes: after_bytes as u64,
             rng: Pcg64::seed_from_u64(seed),
@@ -80,7 +71,6 @@ impl Compaction {
             failures: 0,
             retry_in: None,
             discarded: LogIndex::ZERO,
-            saver: Arc::new(Mutex::new(saver)),
         };
         compaction.draw_due_after(compaction.after_bytes);
         compaction
@@ -159,11 +149,6 @@ impl Compaction {
         self.snapshot_index >= last
     }
 
-    /// Returns whether a snapshot is due at once, because entries must leave the log.
-    pub(crate) fn is_discard_due(&self) -> bool {
-        self.is_urgent && self.discarded > self.snapshot_index
-    }
-
     /// Returns how many entries stay in the log before a snapshot of `bytes` that ends at `last`: at least
     /// [`Options::keep_entries`], and those that the followers still need, within the limits. Also returns a follower
     /// that receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
@@ -225,10 +210,6 @@ impl Compaction {
         WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
     }
 
-    pub(super) fn saver(&self) -> SharedSaver {
-        Arc::clone(&self.saver)
-    }
-
     /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in progress.
     pub(crate) fn reserve(&mut self) -> bool {
         !std::mem::replace(&mut self.is_in_progress, true)
@@ -255,9 +236,11 @@ impl Compaction {
         }
     }
 
-    /// Returns whether a snapshot that has failed is still to be tried again.
-    pub(crate) fn awaits_retry(&self) -> bool {
-        self.retry_in.is_some()
+    /// Returns whether no snapshot is in progress, or is still to be tried again. Unless the state machine `has_failed`,
+    /// none may be due because entries must leave the log either.
+    pub(crate) fn is_idle(&self, has_failed: bool) -> bool {
+        let is_due = self.is_urgent && self.discarded > self.snapshot_index && !has_failed;
+        !is_due && self.retry_in.is_none() && !self.is_in_progress
     }
 
     pub(crate) fn on_tick(&mut self) {
@@ -286,7 +269,7 @@ mod tests {
     use crate::consensus::{Config, MemStorage, Membership, RawNode, StorageWriter, discard_logger};
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
-        Compaction::new(after_bytes, 1, kept, kept, MemStorage::with_voters([]).snapshot_saver())
+        Compaction::new(after_bytes, 1, kept, kept)
     }
 
     #[test]
@@ -333,8 +316,7 @@ mod tests {
     #[test]
     fn nodes_that_apply_the_same_make_their_snapshots_at_different_moments() {
         let moments = |seed| {
-            let saver = MemStorage::with_voters([]).snapshot_saver();
-            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO, saver);
+            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO);
             let mut is_due = |index: &u64| {
                 compaction.on_dispatched(100);
                 let is_due = compaction.take_due(LogIndex(*index));

@@ -35,6 +35,7 @@ use crate::{
 
 pub(crate) struct Snapshots {
     pub(crate) compaction: Compaction,
+    pub(super) saver: SharedSaver,
     pub(super) copies: StreamedSnapshots,
     /// The snapshot that another thread must write next.
     pub(crate) task: Option<Box<SnapshotTask>>,
@@ -78,7 +79,7 @@ pub(crate) struct SnapshotPlan {
     pub(crate) last: EntryId,
     pub(super) membership: Membership,
     /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`copies`](streaming).
-    pub(super) saver: Option<SharedSaver>,
+    pub(crate) saver: Option<SharedSaver>,
 }
 
 /// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
@@ -92,13 +93,6 @@ pub(crate) struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
     /// Whether the snapshot was not saved, but is to be sent to a follower.
     pub(crate) is_copy: bool,
-}
-
-impl SnapshotPlan {
-    /// Returns whether the snapshot is only sent to a follower.
-    pub(crate) const fn is_copy(&self) -> bool {
-        self.saver.is_none()
-    }
 }
 
 impl SnapshotTask {
@@ -124,11 +118,6 @@ impl SnapshotTask {
 }
 
 impl Snapshots {
-    pub(super) fn on_tick(&mut self) {
-        self.compaction.on_tick();
-        self.copies.on_tick();
-    }
-
     /// Handles a snapshot from the leader that is about to be written.
     pub(crate) fn on_received(&mut self, snapshot: &Snapshot, context: &Context) {
         self.compaction.on_snapshot_from_leader(snapshot.last.index);
@@ -149,7 +138,7 @@ impl Snapshots {
         let (last, membership, logger) = (dispatch.last, raw.membership(), context.logger());
         let saver = if self.compaction.take_due(last.index) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
-            Some(self.compaction.saver())
+            Some(Arc::clone(&self.saver))
         } else if !self.compaction.awaits_restore(last.index)
             && self.copies.take_wanted()
             && self.compaction.reserve()
@@ -250,10 +239,5 @@ impl Snapshots {
                  check whether the disk has room for one"
             );
         }
-    }
-
-    pub(super) fn is_idle(&self, dispatch: &Dispatch) -> bool {
-        let is_due = self.compaction.is_discard_due() && dispatch.failure.is_none();
-        !is_due && !self.compaction.awaits_retry() && !self.compaction.is_in_progress()
     }
 }

@@ -265,8 +265,7 @@ fn who_waits_for_what_a_snapshot_contains_is_told() {
 #[test]
 fn a_snapshot_that_the_leader_has_overtaken_is_not_put_in_force() {
     let mut node = Node::new();
-    node.driver.snapshots.compaction =
-        Compaction::new(0, 1, LogIndex::ZERO, LogIndex::ZERO, node.recorder.snapshot_saver());
+    node.driver.snapshots.compaction = Compaction::new(0, 1, LogIndex::ZERO, LogIndex::ZERO);
     node.deliver(2, append(2, EntryId::ZERO, &["x"], 1));
     node.handle_ready();
     node.write();

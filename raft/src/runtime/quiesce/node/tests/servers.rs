@@ -10,7 +10,7 @@ use crate::{
     group::GroupId,
     runtime::{
         driver::Driver,
-        event::LoopSender,
+        event::Control,
         main_loop::tests::{Bench, TICK},
         options::Options,
         quiesce::{
@@ -36,7 +36,7 @@ pub(super) enum Packet {
 /// A process of a server.
 pub(super) struct Process {
     pub(super) bench: Bench,
-    registry: Arc<Registry<LoopSender>>,
+    registry: Arc<Registry>,
 }
 
 pub(super) struct Servers {
@@ -83,7 +83,8 @@ impl Servers {
         let mut bench = Bench::open(config, &options, self.storages[server].clone(), self.now);
         let registry = Registry::new(FailureDetector::new(self.lives, TICK * 10, self.now));
         let to_loop = bench.handle.shared.to_loop.clone();
-        bench.node_mut().quiescence = Quiescence::new(Some(Registration::take(&registry, GROUP, to_loop)));
+        let call = move |call| to_loop.control(Control::Quiesce(call));
+        bench.node_mut().quiescence = Quiescence::new(Some(Registration::take(&registry, GROUP, call)));
         self.processes[server] = Some(Process { bench, registry });
     }
 
