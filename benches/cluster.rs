@@ -16,8 +16,11 @@ use std::{
 use bytes::Bytes;
 use crossbeam_channel::{Sender, unbounded};
 use quorate::{
-    Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, Outcome, StateRole,
-    TcpOptions, TcpTransport, transport::tcp::Identity,
+    GroupId, NodeId,
+    consensus::{Config, Membership, StateRole},
+    log::{DiskLog, DiskOptions},
+    node::{Handle, Node, Options, Outcome},
+    transport::tcp::{Identity, TcpOptions, TcpTransport},
 };
 use quorate_benches::{counter::Counter, disk::RawFile};
 use slog::{Discard, Logger, o};

@@ -19,8 +19,10 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    DiskLog, DiskOptions, DiskStorage, GroupId, LogIndex, Membership, NodeId, Ready, Storage as _,
-    StorageWriter as _, logging,
+    GroupId, NodeId,
+    consensus::{LogIndex, Membership, Ready, Storage as _, StorageWriter as _},
+    log::{DiskLog, DiskOptions, DiskStorage},
+    logging,
 };
 use quorate_benches::disk::{self, RawFile, frame_bytes};
 

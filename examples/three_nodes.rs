@@ -1,22 +1,27 @@
-//! Three nodes with the runtime and a network within this process. The leader fails, and the others continue.
+//! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and comes back.
 //!
-//! Run it with `cargo run --example three_nodes`. It exits by itself.
+//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `raft/src/guide/nodes.md` explains it. Run it with
+//! `cargo run --example three_nodes`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 use std::{
     collections::BTreeMap,
+    env,
     error::Error,
+    fs,
     io::{self, Read},
-    thread,
+    path::Path,
+    process, thread,
     time::Duration,
 };
 
-use bytes::Bytes;
-use quorate::{
-    Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError, SnapshotWriter,
-    StateMachine, StateRole,
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{
+    GroupId, Node, Options, Outcome, RestoreError, StateMachine,
+    consensus::{Bytes, Config, LogIndex, Membership, NodeId, SnapshotWriter, StateRole},
+    logging,
+    transport::tcp::{Identity, Secret, TcpOptions, TcpTransport},
 };
-use slog::{Discard, Logger, o};
 
 /// The replicated state: a number to which commands add.
 #[derive(Default)]
@@ -54,72 +59,83 @@ impl StateMachine for Counter {
     }
 }
 
-type Group = BTreeMap<NodeId, Node<Counter>>;
+type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
-const PATIENCE: Duration = Duration::from_secs(10);
-
-fn main() -> Result<(), Box<dyn Error>> {
-    let mut group = start_group([1, 2, 3].map(NodeId))?;
-
-    let leader = wait_for_leader(&group);
-    println!("{leader} leads");
-    println!("10 through the leader: the total is {}", add(&group, leader, 10)?);
-
-    // You can send commands to any node. Followers forward them to the leader.
-    let follower = other_than(&group, leader)?;
-    println!("5 through {follower}, a follower: the total is {}", add(&group, follower, 5)?);
-
-    // Dropping a node is like a crash: it does not inform the others.
-    if let Some(node) = group.remove(&leader) {
-        node.stop()?;
-    }
-    println!("{leader} is stopped");
-
-    // Two of three nodes are a majority. They elect a new leader, and no committed command is lost.
-    let next = wait_for_leader(&group);
-    println!("{next} leads");
-    println!("1 more through {next}: the total is {}", add(&group, next, 1)?);
-
-    // A query is not written to the log, but is still linearizable on every node.
-    for (id, node) in &group {
-        match node.handle().query(()).wait(PATIENCE)? {
-            Outcome::Applied(total) => println!("{id} answers: {total}"),
-            Outcome::NotAccepted(refusal) => return Err(refusal.into()),
-            Outcome::Unknown(reason) => return Err(reason.to_string().into()),
-        }
-    }
-
-    // A single node is not a majority of three, so it refuses commands.
-    if let Some(node) = group.remove(&next) {
-        node.stop()?;
-    }
-    let last = other_than(&group, next)?;
-    println!("{next} is stopped, and {last} is alone: {}", describe(&group, last, 1)?);
-    Ok(())
+/// A node and its transport. Usually each is in a process of its own.
+struct Member {
+    node: Node<Counter>,
+    transport: TcpTransport,
 }
 
-/// Starts a node for each id, all on one network.
-fn start_group(ids: [NodeId; 3]) -> Result<Group, Box<dyn Error>> {
-    let network = MemNetwork::new();
+type Group = BTreeMap<NodeId, Member>;
+
+const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const PATIENCE: Duration = Duration::from_secs(10);
+
+fn main() -> Result<()> {
+    let (data, secret) =
+        (env::temp_dir().join(format!("three_nodes-{}", process::id())), Secret::generate()?);
     let mut group = Group::new();
-    for id in ids {
-        // Two nodes with the same seed would start their elections at the same time.
-        let config = Config::new(id, 1000 + id.0);
-        // This storage is in memory, so the node must never be restarted with the same id.
-        let storage = MemStorage::with_voters(ids);
-        let (options, logger) = (Options::default(), Logger::root(Discard, o!()));
-        let node = Node::start(config, options, Counter::default(), storage, network.transport(id), logger)?;
-        // From now on, the node receives messages.
-        network.attach(id, node.handle());
-        group.insert(id, node);
+    for id in VOTERS {
+        join(&mut group, id, start(id, &data.join(id.to_string()), &secret)?);
     }
-    Ok(group)
+    let leader = wait_for_leader(&group);
+    println!("{leader} leads. 10 through it: the total is {}", add(&group[&leader], 10)?);
+
+    // You can send commands to any node. Followers forward them to the leader.
+    let follower = if leader == VOTERS[0] { VOTERS[1] } else { VOTERS[0] };
+    println!("5 through {follower}, a follower: the total is {}", add(&group[&follower], 5)?);
+
+    // Two of three nodes are a majority. They have a new leader, and no committed command is lost.
+    group.remove(&leader);
+    let next = wait_for_leader(&group);
+    println!("{leader} is stopped, and {next} leads. 1 more: the total is {}", add(&group[&next], 1)?);
+
+    // The node begins with an empty state. It applies its log again, and then gets what it has missed.
+    join(&mut group, leader, start(leader, &data.join(leader.to_string()), &secret)?);
+    // A query is not written to the log, but is still linearizable on every node.
+    let total = group[&leader].node.handle().query(()).wait(PATIENCE)?.applied().ok_or("no leader")?;
+    println!("{leader} is started again, and answers: {total}");
+    assert_eq!(total, 16);
+
+    drop(group);
+    Ok(fs::remove_dir_all(data)?)
+}
+
+/// Starts a node from its directory. If that is empty, the node is a new voter.
+fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
+    let logger = logging::to_stderr(logging::Level::Error);
+    let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
+    let log = DiskLog::open(directory.join("log"), options, logger.clone())?;
+    let storage = log.group(GroupId::DEFAULT, id, Membership::of_voters(VOTERS))?;
+
+    let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
+    let (secret, incarnations) = (Some(secret.clone()), Some(directory.join("incarnations")));
+    let options = TcpOptions { secret, incarnations, ..TcpOptions::default() };
+    // Port 0 means any free port. A real node needs a port that its peers know.
+    let transport = TcpTransport::bind("127.0.0.1:0", identity, options, logger.clone())?;
+
+    let config = Config::with_random_seed(id);
+    let node =
+        Node::start(config, Options::default(), Counter::default(), storage, transport.sender(), logger)?;
+    // From now on, the node receives messages.
+    transport.attach(node.handle());
+    Ok(Member { node, transport })
+}
+
+/// Tells a member the addresses of the others, and them its own.
+fn join(group: &mut Group, id: NodeId, member: Member) {
+    for (other_id, other) in group.iter() {
+        member.transport.set_peer(*other_id, other.transport.local_address().to_string());
+        other.transport.set_peer(id, member.transport.local_address().to_string());
+    }
+    group.insert(id, member);
 }
 
 /// Waits until there is a leader, and all nodes know it.
 fn wait_for_leader(group: &Group) -> NodeId {
     loop {
-        let cores: Vec<_> = group.values().map(|node| node.handle().status().core).collect();
+        let cores: Vec<_> = group.values().map(|member| member.node.handle().status().core).collect();
         let leader = cores.iter().find(|core| core.role == StateRole::Leader).map(|core| core.id);
         if let Some(leader) = leader.filter(|_| cores.iter().all(|core| core.leader == leader)) {
             return leader;
@@ -128,32 +144,16 @@ fn wait_for_leader(group: &Group) -> NodeId {
     }
 }
 
-fn other_than(group: &Group, not: NodeId) -> Result<NodeId, Box<dyn Error>> {
-    group.keys().copied().find(|id| *id != not).ok_or_else(|| "the group has only one node".into())
-}
-
-/// Adds to the total through node `id`, and returns the new total.
-fn add(group: &Group, id: NodeId, amount: i64) -> Result<i64, Box<dyn Error>> {
-    let node = group.get(&id).ok_or("no such node")?;
+/// Adds to the total through a member, and returns the new total.
+fn add(member: &Member, amount: i64) -> Result<i64> {
     loop {
-        match node.handle().propose(amount.to_string()).wait(PATIENCE)? {
+        match member.node.handle().propose(amount.to_string()).wait(PATIENCE)? {
             Outcome::Applied(total) => return total.ok_or_else(|| "the total is out of range".into()),
             // The command certainly had no effect, so it is safe to retry it when there is a new leader.
             Outcome::NotAccepted(refusal) => println!("  {refusal}"),
-            // The command may have taken effect, so a retry could add the amount twice. To retry safely, use a session
-            // (`quorate::sessions`).
+            // The command may have taken effect, so a retry could add the amount twice. A `Server` retries safely.
             Outcome::Unknown(reason) => return Err(reason.to_string().into()),
         }
         thread::sleep(Duration::from_millis(100));
     }
-}
-
-/// Adds to the total through node `id`, and describes the result.
-fn describe(group: &Group, id: NodeId, amount: i64) -> Result<String, Box<dyn Error>> {
-    let node = group.get(&id).ok_or("no such node")?;
-    Ok(match node.handle().propose(amount.to_string()).wait(PATIENCE)? {
-        Outcome::Applied(total) => format!("applied, {total:?}"),
-        Outcome::NotAccepted(refusal) => refusal.to_string(),
-        Outcome::Unknown(reason) => format!("unknown: {reason}"),
-    })
 }

@@ -3,7 +3,10 @@
 use std::io::Read;
 
 use bytes::Bytes;
-use quorate::{LogIndex, RestoreError, SnapshotWriter, StateMachine};
+use quorate::{
+    consensus::{LogIndex, SnapshotWriter},
+    node::{RestoreError, StateMachine},
+};
 
 /// Counts commands.
 #[derive(Default)]

@@ -9,8 +9,9 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, GroupId, HardState, LogIndex, Membership,
-    NodeId, Ready, Term,
+    GroupId, NodeId,
+    consensus::{Entries, Entry, EntryId, HardState, LogIndex, Membership, Ready, Term},
+    log::{DiskLog, DiskOptions, DiskStorage},
 };
 use slog::{Discard, Logger, o};
 

@@ -11,7 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Config, Handle, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, StateRole, Ticket};
+use quorate::{
+    NodeId,
+    consensus::{Config, MemStorage, StateRole},
+    node::{Handle, Node, Options, Outcome, Ticket},
+    transport::MemNetwork,
+};
 use slog::{Discard, Logger, o};
 
 use crate::{Failure, counter::Counter, load::Load};

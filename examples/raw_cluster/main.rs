@@ -1,20 +1,28 @@
-//! A cluster of `RawNode`s that needs only the core and `crossbeam-channel`. Each node has a thread, a channel and a file.
+//! A cluster of `RawNode`s that needs only the core, `quorate-log` and `crossbeam-channel`. Each node has a thread, a channel and a log.
 //!
-//! `node.rs` has the loop, `storage.rs` the log, and this file the network and a client. `raft/src/guide/raw_node.md`
-//! explains them. Run the program with `cargo run --example raw_cluster`. It exits by itself.
+//! `node.rs` has the loop, and this file the log, the network and a client. The tests run the same loop with a storage of their own
+//! (`storage.rs`), and over TCP (`tcp.rs`). `raft/src/guide/raw_node.md` explains all of them. Run the program with
+//! `cargo run --example raw_cluster`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 mod node;
-mod storage;
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, PoisonError, RwLock};
-use std::{collections::BTreeMap, env, fs, thread, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    hash::{BuildHasher as _, RandomState},
+    path::Path,
+    sync::{Arc, PoisonError, RwLock},
+    thread,
+    time::Duration,
+};
 
 use crossbeam_channel::{Sender, bounded};
 use node::{COMPACT_AFTER_ENTRIES, Input, Node, Reply, Request};
-use quorate_consensus::{ChangeStep, Envelope, Membership, Message, NodeId, SnapshotStatus};
-use storage::FileStorage;
+use quorate_consensus::{
+    ChangeStep, Envelope, Membership, Message, NodeId, SnapshotStatus, StorageWriter, discard_logger,
+};
+use quorate_log::{DiskLog, DiskOptions, DiskStorage, GroupId};
 
 type Result<T, E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 type Network = Arc<RwLock<BTreeMap<NodeId, Sender<Input>>>>;
@@ -24,16 +32,28 @@ type Running = (Sender<Input>, thread::JoinHandle<Result<u64>>);
 fn main() -> Result<()> {
     let data = env::temp_dir().join(format!("raw_cluster-{:x}", RandomState::new().hash_one(0)));
     fs::create_dir(&data)?;
+    run_with_channels(|id, initial| open_log(&data.join(id.to_string()), id, initial))?;
+    Ok(fs::remove_dir_all(data)?)
+}
+
+/// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial` members.
+fn open_log(directory: &Path, id: NodeId, initial: &Membership) -> Result<DiskStorage> {
+    let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
+    let log = DiskLog::open(directory, options, discard_logger())?;
+    Ok(log.group(GroupId::DEFAULT, id, initial.clone())?)
+}
+
+fn run_with_channels<W: StorageWriter + Send + 'static>(
+    open: impl Fn(NodeId, &Membership) -> Result<W>,
+) -> Result<()> {
     let network = Network::default();
     run_scenario(|id, initial| {
-        let storage = FileStorage::open(&data.join(id.to_string()), initial)?;
         let (sender, inbox) = bounded(4096);
         network.write().unwrap_or_else(PoisonError::into_inner).insert(id, sender.clone());
         let network = Arc::clone(&network);
-        let node = Node::new(id, storage, move |messages| send(&network, messages))?;
+        let node = Node::new(id, open(id, initial)?, move |messages| send(&network, messages))?;
         Ok((sender, thread::spawn(move || node.run(&inbox))))
-    })?;
-    Ok(fs::remove_dir_all(data)?)
+    })
 }
 
 /// Messages for a node that is stopped or overloaded are lost, as on a real network.
@@ -136,6 +156,8 @@ impl Cluster {
     }
 }
 
+#[cfg(test)]
+mod storage;
 #[cfg(test)]
 mod tcp;
 #[cfg(test)]

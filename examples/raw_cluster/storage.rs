@@ -4,11 +4,13 @@
 //! a crash, a `Ready` is either there as a whole, or not at all.
 //!
 //! This is safe against crashes and power failures, but not against a disk that damages synced data: the log is cut off
-//! at the first bad record, wherever that is. `quorate::DiskStorage` tells the two cases apart.
+//! at the first bad record, wherever that is. `quorate_log::DiskStorage` tells the two cases apart.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
 
 use quorate_consensus::{
     Bytes, EntryId, LogIndex, MemStorage, Membership, Ready, Snapshot, SnapshotData, Storage as _,

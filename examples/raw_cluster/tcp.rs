@@ -1,18 +1,18 @@
-//! Runs the same loop with `DiskStorage` and `TcpTransport`, in place of the example's file and channels.
+//! Runs the same loop with `TcpTransport`, in place of the example's channels.
 
 use std::{collections::BTreeMap, fs, path::Path, thread};
 
 use crossbeam_channel::{Sender, bounded};
-use quorate::{
-    DiskLog, DiskOptions, Envelope, GroupId, Inbox, Membership, NodeId, SnapshotStatus, TcpOptions,
-    TcpTransport, Transport as _, discard_logger,
-    transport::tcp::{Identity, Secret},
+use quorate_consensus::{Envelope, Membership, NodeId, SnapshotStatus, discard_logger};
+use quorate_node::transport::{
+    Inbox, Transport as _,
+    tcp::{Identity, Secret, TcpOptions, TcpTransport},
 };
 
 use crate::{
     Result, Running,
     node::{Input, Node},
-    run_scenario,
+    open_log, run_scenario,
 };
 
 struct ChannelInbox(Sender<Input>);
@@ -31,9 +31,8 @@ impl Inbox for ChannelInbox {
     }
 }
 
-fn start(id: NodeId, initial: Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
-    let log = DiskLog::open(data.join("log"), DiskOptions::default(), discard_logger())?;
-    let storage = log.group(GroupId::DEFAULT, id, initial)?;
+fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
+    let storage = open_log(&data.join("log"), id, initial)?;
     fs::create_dir_all(data.join("incoming"))?;
     let options = TcpOptions {
         secret: Some(secret),
@@ -64,7 +63,7 @@ fn the_scenario_runs_with_disk_storage_and_tcp() {
     let mut transports = BTreeMap::<NodeId, TcpTransport>::new();
     run_scenario(|id, initial| {
         let directory = data.path().join(id.to_string());
-        let (running, transport) = start(id, initial.clone(), &directory, secret.clone())?;
+        let (running, transport) = start(id, initial, &directory, secret.clone())?;
         transports.remove(&id);
         for (peer, other) in &transports {
             // This drops the appends that are still queued for the node. With them, it might not need a snapshot.

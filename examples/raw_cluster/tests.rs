@@ -16,8 +16,15 @@ use crate::{
 };
 
 #[test]
-fn the_scenario_runs_with_files_and_channels() {
+fn the_scenario_runs_with_the_log_and_channels() {
     super::main().unwrap();
+}
+
+#[test]
+fn the_scenario_runs_with_a_storage_of_its_own() {
+    let data = tempfile::tempdir().unwrap();
+    super::run_with_channels(|id, initial| FileStorage::open(&data.path().join(id.to_string()), initial))
+        .unwrap();
 }
 
 #[cfg(feature = "simulation")]

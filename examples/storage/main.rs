@@ -11,7 +11,10 @@ mod tests;
 use std::{error::Error, time::Duration};
 
 use quorate::{
-    Config, MemNetwork, Membership, Node, NodeId, Options, Replicated,
+    NodeId, Replicated,
+    consensus::{Config, Membership},
+    node::{Node, Options},
+    transport::MemNetwork,
     typed::{self, Typed},
 };
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,7 @@
 use std::{error::Error, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use quorate::{
+use quorate::consensus::{
     Entries, Entry, EntryId, HardState, LogIndex, Membership, RaftState, Ready, Snapshot, Storage,
     StorageError, StorageWriter, Term, wire,
 };

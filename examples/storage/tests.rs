@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use quorate::{
-    Config, MemNetwork, Membership, Node, NodeId, Options,
+    NodeId,
+    consensus::{Config, Membership},
+    node::{Node, Options},
+    transport::MemNetwork,
     typed::{Typed, encode},
 };
 use quorate_simulator::conformance;

@@ -1,6 +1,6 @@
 //! The members of the cluster, according to `init`.
 
-use quorate::NodeId;
+use quorate_node::consensus::NodeId;
 
 /// The names of all nodes, and the position of this one.
 ///

@@ -13,14 +13,11 @@ use std::{
     fmt::Write as _,
     fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
-use quorate::{
-    GroupId, Membership,
-    storage::{DiskLog, DiskOptions, DiskStorage, OpenError},
-};
+use quorate_log::{DiskLog, DiskOptions, DiskStorage, OpenError};
+use quorate_node::{GroupId, consensus::Membership};
 use serde::{Deserialize, Serialize};
 use slog::Logger;
 
@@ -101,7 +98,7 @@ fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
 /// Writes `identity` atomically and durably. This must happen before the node sends anything.
 fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+    let mut file = File::create(&unfinished)?;
     file.write_all(&serde_json::to_vec(identity)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;

@@ -84,7 +84,7 @@
 //! or 13.
 //!
 //! # Supported types
-//! Requests and states are [encoded](quorate::typed#which-types) with the names of their fields and variants. So you
+//! Requests and states are [encoded](quorate_node::typed#which-types) with the names of their fields and variants. So you
 //! can use all of serde's attributes, `serde_json::Value`, and maps with any keys. If a node's directory has requests
 //! from an earlier version of your program, the node can read them if new fields have `#[serde(default)]` and no field
 //! or variant was removed. If the leader has a newer version and accepts a request that this version does not know, the
@@ -108,7 +108,7 @@ use std::io::{self, Read, Write};
 
 use clap::Parser;
 use maelstrom::raw;
-use quorate::logging;
+use quorate_node::logging;
 use serde::Serialize;
 
 /// This is only public for the crash test of the repository.
@@ -116,7 +116,7 @@ use serde::Serialize;
 pub use lossy_file_system::LossyFileSystem;
 pub use maelstrom::{Error, ErrorCode, Result};
 pub use options::{LogLevel, NodeOptions};
-pub use quorate::Replicated;
+pub use quorate_node::Replicated;
 pub use serde;
 pub use serde_json;
 use service::Service;

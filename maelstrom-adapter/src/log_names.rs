@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate::logging::{Level, Logger};
+use quorate_node::logging::{Level, Logger};
 use slog::{Drain, KV, Key, Never, OwnedKVList, Record, RecordStatic, Serializer, o};
 
 /// If one of these is next to a word, the word is part of a path.

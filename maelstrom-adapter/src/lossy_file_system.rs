@@ -10,16 +10,20 @@
 //! The simulator also has a file system that loses data, `quorate_simulator::disk::SimulatedFileSystem`. It exists in
 //! the memory of one process and simulates crashes inside of it, so it would not survive a real `kill -9`.
 
-use std::collections::HashMap;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::{Duration, Instant},
+};
 
 use parking_lot::Mutex;
-use quorate::storage::{File, FileSystem, LocalFileSystem, OpenMode};
+use quorate_log::{File, FileSystem, LocalFileSystem, OpenMode};
 
 /// The unit in which data reaches a disk.
 const PAGE_BYTES: usize = 4096;

@@ -1,15 +1,17 @@
 //! The command line of a node.
 
-use std::hash::{BuildHasher as _, RandomState};
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use clap::{Args, ValueEnum};
 use maelstrom::{Error, ErrorCode};
-use quorate::runtime::Options;
-use quorate::storage::{DiskOptions, FileSystem, LocalFileSystem};
-use quorate::{Config, ConfigError, NodeId};
+use quorate_log::{DiskOptions, FileSystem, LocalFileSystem};
+use quorate_node::Options;
+use quorate_node::consensus::{Config, ConfigError, NodeId};
 use slog::Level;
 
 use crate::lossy_file_system::LossyFileSystem;

@@ -1,13 +1,19 @@
 //! A replicated node, from its first message to its last.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use maelstrom::raw::{Handler, Message, Outbox, ReturnAddress};
 use maelstrom::{Error, ErrorCode, Result};
-use quorate::runtime::{Handle, Node, Outcome, RefusalReason};
-use quorate::{Envelope, Inbox as _, MemStorage, Replicated, SnapshotStatus, StorageWriter};
+use quorate_node::{Handle, Node, Outcome, RefusalReason};
+use quorate_node::{
+    Replicated,
+    consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
+    transport::Inbox as _,
+};
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
 
@@ -114,7 +120,7 @@ impl<S: Replicated> Service<S> {
         A: Serialize,
     {
         let Some(Member { handle, .. }) = &self.member else { return };
-        let command = match quorate::typed::encode(request) {
+        let command = match quorate_node::typed::encode(request) {
             Ok(command) => command,
             Err(error) => return client.answer::<()>(&Err(crash(&error))),
         };

@@ -1,15 +1,20 @@
 //! The state machine that contains a replicated state.
 
-use std::cell::RefCell;
-use std::io::{self, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::{
+    cell::RefCell,
+    io::{self, Read},
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
-use quorate::typed::{decode, decode_command, encode};
-use quorate::{LogIndex, Replicated, RestoreError, SnapshotWriter, StateMachine, UnknownCommand};
+use quorate_node::typed::{decode, decode_command, encode};
+use quorate_node::{
+    Replicated, RestoreError, StateMachine, UnknownCommand,
+    consensus::{LogIndex, SnapshotWriter},
+};
 
 /// A replicated state that survives panics of its commands.
 ///

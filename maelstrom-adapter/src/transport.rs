@@ -12,18 +12,23 @@
 //! `for` is the node to which the receiver has to forward it, `from` is the original sender, and `heard_through` lists
 //! the nodes that forward messages of the receiver.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use maelstrom::raw::Outbox;
 use parking_lot::Mutex;
-use quorate::wire::{self, WireError};
-use quorate::{EntryId, Envelope, Message, NodeId, Transport};
+use quorate_node::consensus::wire::{self, WireError};
+use quorate_node::{
+    consensus::{EntryId, Envelope, Message, NodeId},
+    transport::Transport,
+};
 use serde::Deserialize;
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 use slog::{Logger, warn};

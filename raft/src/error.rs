@@ -3,9 +3,9 @@
 use std::{io, path::PathBuf};
 
 use crate::{
+    log::OpenError,
+    node::{StartError, StopReason},
     protocol::VersionSupport,
-    runtime::{StartError, StopReason},
-    storage::OpenError,
     transport::tcp::{SecretError, TcpError},
 };
 

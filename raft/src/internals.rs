@@ -5,12 +5,9 @@ mod raw_client;
 
 pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
+    log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
+    node::internals::panic_message,
     overrides::Overrides,
-    runtime::error::panic_message,
-    storage::{
-        contents::{GroupContents, LogContents, StoredEntry},
-        inspect::inspect_in,
-    },
 };
 pub use quorate_consensus::debug_as_display;
 
@@ -22,9 +19,4 @@ pub mod sessions {
 }
 
 /// The library's access to the operating system, which the simulator replaces.
-pub mod env {
-    pub use crate::env::{
-        Descriptor, Env, Instant, Local, Network, channel, file_system, fs, install, net, random_u64, sync,
-        thread, unix_millis,
-    };
-}
+pub use quorate_env as env;

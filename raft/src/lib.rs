@@ -63,23 +63,25 @@
 //! also lists [every guarantee](guide::guarantees), and explains the rules for state machines, what errors mean, how to
 //! operate servers, and how to migrate from raft-rs. It has a [list of questions](guide::faq).
 //!
-//! # Layers
+//! # The three types of most programs
 //!
-//! Most programs need only [`Server`] and [`Client`]. They are built from layers, and each layer can be
-//! used without the ones above it:
+//! - [`Replicated`] is your state, with its commands and replies. A state in a database implements [`typed::OnDiskStateMachine`] instead.
+//! - A [`Server`] stores a replica of that state, and forms a cluster with the others by itself.
+//! - A [`Client`] uses the cluster from another program. It has the same methods for commands and reads.
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`server`], [`client`] | Servers that form a cluster by themselves, and the handles through which programs use it |
-//! | [`admin`], [`recovery`] | The status of a cluster and the operations on it; backups, and what to do when a majority is lost |
-//! | [`typed`] | States that are made of serde types |
-//! | [`runtime`] | A [`Node`] drives the core with threads. Its [`Handle`] takes commands and queries, changes the membership, and says who [leads](runtime::leadership) |
-//! | [`storage`] | The log: in files ([`DiskStorage`], and [`DiskLog`] for many groups), or in memory ([`MemStorage`]) |
-//! | [`transport`], [`wire`] | The network: over TCP ([`TcpTransport`]), or within a process ([`MemNetwork`]); messages in the format of raft-rs and etcd |
-//! | [`consensus`] | The core: Raft without I/O, threads or clocks ([`RawNode`]). Its first page explains Raft. It is a separate crate, `quorate-consensus` |
+//! An [`Admin`] shows the status of a cluster and changes its members, and [`recovery`] has backups. [`metrics`] are for Prometheus, and
+//! [`logging`] says where log messages go. The crate `quorate-simulator` tests your state in whole clusters with simulated time,
+//! networks and disks.
 //!
-//! [`metrics`] are for Prometheus, and [`logging`] says where log messages go. The crate `quorate-simulator` tests your
-//! state machine in whole clusters with simulated time, networks and disks.
+//! # Without a server
+//!
+//! The lower levels are crates of their own. If you need only one of them, depend on it, and you compile nothing above it.
+//!
+//! | module | crate | contents |
+//! |---|---|---|
+//! | [`node`] | `quorate-node` | Our main loop, which runs any state machine, storage and [`transport`] with threads: [the guide](guide::nodes) |
+//! | [`log`] | `quorate-log` | A durable log for any number of groups |
+//! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for [your own loop](guide::raw_node). Its first page explains Raft |
 //!
 //! # Features
 //!
@@ -91,10 +93,10 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-pub(crate) mod util;
-
 #[cfg(not(unix))]
-compile_error!("quorate runs on Unix systems only. Its core, the crate quorate-consensus, runs anywhere.");
+compile_error!(
+    "quorate runs on Unix systems only. The crates quorate-consensus and quorate-node also run elsewhere."
+);
 
 pub mod admin;
 mod backup;
@@ -104,53 +106,42 @@ mod cluster;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "its HTTP port is not simulated")]
 mod dashboard;
 mod data_dir;
-mod env;
 mod error;
-mod group;
-mod health;
-mod metadata;
-mod overrides;
-mod protocol;
-mod repair;
-mod replica;
-mod rpc;
-mod task;
 // The guide has no code. It is compiled for the documentation, and to test its examples.
 #[cfg(any(doc, doctest))]
 pub mod guide;
 #[doc(hidden)]
 pub mod internals;
-pub mod logging;
-pub mod metrics;
+mod metadata;
+#[cfg(test)]
+#[path = "../log/src/tests/observed.rs"]
+#[allow(dead_code, reason = "the tests of the log use more of it")]
+mod observed;
+mod protocol;
 pub mod recovery;
-pub mod runtime;
+mod repair;
+mod replica;
+mod rpc;
 pub mod server;
 mod sessions;
-mod state_machine;
-pub mod storage;
-pub mod transport;
+mod task;
 pub mod typed;
 
-// The items of the core are documented as part of this crate, so the module itself gets no second copy.
-pub use admin::Admin;
-pub use client::{Client, Group, Pending};
-pub use group::GroupId;
-#[doc(no_inline)]
-pub use quorate_consensus as consensus;
+use quorate_env::{self as env, group, health, overrides, util};
 #[doc(inline)]
-pub use quorate_consensus::*;
-pub use runtime::{
-    Consistency, Handle, Node, Options, Outcome, Ticket,
-    leadership::{FencingToken, LeadershipChange, LeadershipGuard},
+pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node};
+
+pub use self::{
+    admin::Admin,
+    client::{Client, Group, Pending},
+    consensus::NodeId,
+    node::{
+        Consistency, GroupId, Replicated,
+        leadership::{FencingToken, LeadershipChange, LeadershipGuard},
+        logging, metrics, transport,
+    },
+    server::{Server, ServerBuilder},
 };
-pub use server::{Server, ServerBuilder};
-pub use state_machine::{Commit, RestoreError, SessionUsage, StateError, StateMachine, UnknownCommand};
-pub use storage::{DiskLog, DiskOptions, DiskStorage};
-pub use transport::{
-    Inbox, MemNetwork, Transport,
-    tcp::{TcpOptions, TcpTransport},
-};
-pub use typed::Replicated;
 
 /// Compiles the program in the README as a test.
 #[cfg(doctest)]

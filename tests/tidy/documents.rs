@@ -156,18 +156,18 @@ fn the_guide_shows_the_example_with_axum_as_it_is() {
 
 /// Rustdoc does not compile these excerpts. Each must be a sequence of whole lines of the example, apart from indentation.
 #[test]
-fn the_guide_shows_excerpts_of_raw_cluster_as_they_are() {
+fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
     let unindented =
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
-    let files = ["main", "node", "storage", "tcp", "tests"];
+    let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
     let files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs"))));
-    let page = read("raft/src/guide/raw_node.md");
+    let page = read("raft/src/guide/raw_node.md") + &read("raft/src/guide/nodes.md");
     let excerpts: Vec<_> =
         page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     assert!(excerpts.len() > 10, "the excerpts are not where they are looked for");
     let is_outdated = |excerpt: &&str| !files.iter().any(|file| file.contains(&unindented(excerpt)));
     let offences: Vec<_> = excerpts.into_iter().filter(is_outdated).map(str::to_owned).collect();
-    expect_none(&offences, "copy these from examples/raw_cluster into raft/src/guide/raw_node.md again");
+    expect_none(&offences, "copy these from the examples into the guide again");
 }
 
 #[test]

@@ -17,7 +17,7 @@ const NO_CAPACITY: &str = "not a capacity: ";
 fn constants() -> BTreeMap<String, String> {
     let mut constants = BTreeMap::new();
     for file in sources() {
-        if !["raft/src/", "raft/consensus/src/"].iter().any(|folder| file.path.starts_with(folder)) {
+        if !crate::source::LIBRARY.iter().any(|folder| file.path.starts_with(folder)) {
             continue;
         }
         // The constants of tests are indented, or in files of their own.

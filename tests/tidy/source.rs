@@ -73,3 +73,7 @@ impl Source {
 fn without_comment(line: &str) -> &str {
     if line.trim_start().starts_with("//") { "" } else { line.split(" // ").next().unwrap_or_default() }
 }
+
+/// The folders with the code that runs in servers.
+pub(crate) const LIBRARY: [&str; 5] =
+    ["raft/src/", "raft/consensus/src/", "raft/env/src/", "raft/log/src/", "raft/node/src/"];

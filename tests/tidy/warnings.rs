@@ -11,10 +11,10 @@ const LIST: &str = "raft/src/guide/warnings.md";
 
 /// Returns whether the code runs in servers: the library and the core.
 fn runs_in_servers(file: &Source) -> bool {
-    ["raft/src/", "raft/consensus/src/"].iter().any(|folder| file.path.starts_with(folder))
+    crate::source::LIBRARY.iter().any(|folder| file.path.starts_with(folder))
         && !file.path.ends_with("tests.rs")
         // The registry logs the messages that are given to `raise!`.
-        && !file.path.starts_with("raft/src/health/")
+        && !file.path.starts_with("raft/env/src/health/")
 }
 
 /// Returns the code of a file without its tests.
@@ -105,7 +105,7 @@ fn every_warning_says_something_by_itself() {
 #[test]
 fn every_kind_of_condition_is_in_the_guide() {
     let read = |path: &str| fs::read_to_string(repository().join(path)).unwrap();
-    let (table, guide) = (read("raft/src/health/kind.rs"), read("raft/src/guide/health.md"));
+    let (table, guide) = (read("raft/env/src/health/kind.rs"), read("raft/src/guide/health.md"));
     let names: Vec<_> =
         table.lines().filter_map(|line| line.split_once(": \"")?.1.split('"').next()).collect();
     assert!(names.len() > 20, "the table has another form");

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use crossbeam_channel::{Sender, unbounded};
-use quorate::{Handle, Outcome};
+use quorate::node::{Handle, Outcome};
 
 use super::Servers;
 use crate::{Failure, counter::Counter, load::Load};

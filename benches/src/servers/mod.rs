@@ -12,8 +12,12 @@ use std::{
 };
 
 use quorate::{
-    Config, DiskLog, DiskOptions, GroupId, Handle, Membership, Node, NodeId, Options, StateRole, TcpOptions,
-    TcpTransport, logging, runtime::Host, transport::tcp::Identity,
+    GroupId, NodeId,
+    consensus::{Config, Membership, StateRole},
+    log::{DiskLog, DiskOptions},
+    logging,
+    node::{Handle, Host, Node, Options},
+    transport::tcp::{Identity, TcpOptions, TcpTransport},
 };
 
 use crate::{Failure, counter::Counter};

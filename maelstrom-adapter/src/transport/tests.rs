@@ -1,6 +1,6 @@
 //! Tests what nodes send to each other, and what they accept.
 
-use quorate::{Bytes, LogIndex, Membership, Proposal, Snapshot, SnapshotData, Term};
+use quorate_node::consensus::{Bytes, LogIndex, Membership, Proposal, Snapshot, SnapshotData, Term};
 
 use super::*;
 

@@ -3,12 +3,12 @@
 use std::{fmt, fs, path::Path};
 
 use quorate::{
-    HardState,
-    recovery::damage_beside_log,
-    storage::{
+    consensus::HardState,
+    log::{
         Damage, DamagedEntries, GroupReport, Inspection, SegmentCondition, SegmentReport, SnapshotReport,
         inspect,
     },
+    recovery::damage_beside_log,
 };
 use serde::Serialize;
 

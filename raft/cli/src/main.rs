@@ -2,7 +2,7 @@
 //! after failures.
 //!
 //! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::Admin` for running
-//! clusters, and with `quorate::storage::inspect` for the directories of servers.
+//! clusters, and with `quorate::log::inspect` for the directories of servers.
 
 mod backup;
 

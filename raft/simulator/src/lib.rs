@@ -20,7 +20,7 @@
 //! - The crate `linearizability` checks histories, also those of your own tests.
 //! - [`disk`] is the in-memory file system of the simulated machines. It loses unsynced data, tears writes and returns
 //!   errors when a test tells it to. You can also use it alone, for any code that uses
-//!   [`FileSystem`](quorate::storage::FileSystem).
+//!   [`FileSystem`](quorate::log::FileSystem).
 //!
 //! The simulator does not read the clock, starts no threads, and takes all randomness from the seed. So the same calls
 //! with the same seed cause the same faults. There is one exception: the time for making a failed plan smaller is

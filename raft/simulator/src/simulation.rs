@@ -23,7 +23,7 @@ const SEEDS: &str = "QUORATE_SEEDS";
 ///
 /// The seed decides everything that is random: the faults and their times, how long everything takes, and what clients
 /// do. Two runs with the same seed are identical, provided that the workload and its state machine are
-/// [deterministic](quorate::StateMachine).
+/// [deterministic](quorate::node::StateMachine).
 #[derive(Clone, Debug)]
 #[must_use = "it does nothing until it is run"]
 pub struct Simulation {

@@ -72,7 +72,7 @@ use crate::{
 };
 pub use crate::{
     group::MAIN_NAME as MAIN_GROUP,
-    runtime::{Condition, ConditionKind, Failure, FailureCause, MemberStatus, Method, ReplicaRole, Severity},
+    node::{Condition, ConditionKind, Failure, FailureCause, MemberStatus, Method, ReplicaRole, Severity},
 };
 
 /// The default timeout for the responses of servers.

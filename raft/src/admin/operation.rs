@@ -10,7 +10,10 @@ use std::{
 use crate::{
     client::{Pending, Progress},
     env::{sync::Mutex, thread},
-    runtime::{Completion, Outcome, ThreadRole, Ticket},
+    node::{
+        Outcome, Ticket,
+        internals::{Completion, ThreadRole},
+    },
     task::block_on_timeout,
 };
 

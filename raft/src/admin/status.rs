@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Comparison, Condition, ConditionKind, Failure, Health, MemberStatus, ReplicaRole, Severity};
 use crate::{
-    NodeId, client::RpcError, group::GroupId, protocol::ReplicaDigest, runtime::Totals, util::hexadecimal,
+    NodeId, client::RpcError, group::GroupId, node::Totals, protocol::ReplicaDigest, util::hexadecimal,
 };
 
 /// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns it, and

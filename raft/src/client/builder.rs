@@ -3,10 +3,7 @@
 use std::{marker::PhantomData, path::Path, sync::Arc, time::Duration};
 
 use super::{connection::ClusterPin, connection::ConnectionPool};
-use crate::transport::{
-    TcpOptions,
-    tcp::{Secret, SecretError},
-};
+use crate::transport::tcp::{Secret, SecretError, TcpOptions};
 
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
 /// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return one.

@@ -20,9 +20,9 @@ use super::{
 use crate::{
     env,
     group::GroupId,
+    node::{Consistency, NodeStatus},
     protocol::Reply,
     replica::{ReadOptions, ReplicaSlot},
-    runtime::{Consistency, NodeStatus},
     sessions::{SessionOptions, SystemCommand},
     typed::{self, CallError, State},
 };
@@ -132,7 +132,7 @@ impl<S: State> Group<S> {
     /// commands do not wait for the read. This works for closures and for commands, and does not weaken the
     /// consistency.
     ///
-    /// Commands do wait while the state is cloned, so keep a [large state](crate::typed#large-states) in persistent maps.
+    /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states) in persistent maps.
     /// A state [on disk](crate::typed::OnDiskStateMachine) is always read this way, through its views. A server runs up
     /// to 16 such reads at a time, and further ones wait.
     ///

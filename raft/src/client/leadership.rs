@@ -4,8 +4,8 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
     env::thread,
+    node::leadership::{LeadershipChange, LeadershipChanges},
     replica::ReplicaSlot,
-    runtime::leadership::{LeadershipChange, LeadershipChanges},
 };
 
 /// The interval at which [`GroupLeadership`] checks whether the group has a replica on this server again.

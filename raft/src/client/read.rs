@@ -26,9 +26,9 @@ use crate::{
         sync::{Mutex, MutexGuard, unlocked},
         thread,
     },
+    node::{Consistency, Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Response, batch_len, is_batch_due},
     replica::{ReadFailure, ReadOptions, Replica},
-    runtime::{Completion, Consistency, Outcome, RefusalReason, Ticket},
     task::{BoxFuture, block_on_timeout, sleep},
     typed::{CallError, State},
     util::backoff::Backoff,
@@ -66,11 +66,9 @@ impl Reader {
         F: Future<Output = ClosureResult<T>> + Send + 'static,
     {
         // A read that any replica can serve goes to the nearest one.
-        let preference = match group.reads.consistency {
-            _ if group.reads_from_followers => Preference::First,
-            Consistency::Linearizable | Consistency::Lease => Preference::Leader,
-            Consistency::Sequential | Consistency::Local | Consistency::AtLeast(_) => Preference::First,
-        };
+        let needs_leader = matches!(group.reads.consistency, Consistency::Linearizable | Consistency::Lease);
+        let preference =
+            if needs_leader && !group.reads_from_followers { Preference::Leader } else { Preference::First };
         let reader = Arc::new(Self {
             route: Arc::clone(&group.route),
             options: group.reads,
@@ -205,14 +203,14 @@ impl Reader {
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
             let options = ReadOptions { consistency: open.consistency, ..self.options };
             let outcome = match route.destination(self.preference) {
-                Ok(Destination::Local(replica)) => local(replica, options).await.into_result(),
+                Ok(Destination::Local(replica)) => CallError::check(local(replica, options).await),
                 Ok(Destination::Remote(router)) => {
                     let ticket = if self.batches_queries && matches!(read, Read::Query(_)) {
                         route.queries.push(router, read.clone(), options)
                     } else {
                         send_alone(router, read.clone(), options)
                     };
-                    ticket.await.into_result().flatten().map(|(result, index)| (remote(result), index))
+                    CallError::check(ticket.await).flatten().map(|(result, index)| (remote(result), index))
                 }
                 Err(error) => Err(error),
             };

@@ -14,9 +14,9 @@ use super::{
     watermark::ReadWatermark,
 };
 use crate::{
+    node::{RefusalReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, Replies, Response},
     replica::{Replica, ReplicaSlot},
-    runtime::{RefusalReason, StopReason, Ticket},
     typed::CallError,
 };
 
@@ -115,7 +115,7 @@ impl Route for GroupRoute {
                 // The replica checks the commands with code of the user, whose panic must not block the session.
                 let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
                 let ticket = ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand));
-                ticket.on_done(|outcome| on_replies(outcome.into_result()));
+                ticket.on_done(|outcome| on_replies(CallError::check(outcome)));
             }
             Ok(Destination::Remote(router)) => {
                 let on_response = |result: RpcResult| on_replies(result.and_then(replies_in));

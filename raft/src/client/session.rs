@@ -25,8 +25,11 @@ use crate::{
         Instant, random_u64,
         sync::{Mutex, MutexGuard, unlocked},
     },
+    node::{
+        Outcome, Refusal, RefusalReason, Ticket, UnknownReason,
+        internals::{Completion, ThreadRole, WakeUp},
+    },
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
-    runtime::{Completion, Outcome, Refusal, RefusalReason, ThreadRole, Ticket, UnknownReason, WakeUp},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
     task::{block_on_timeout, wake_after},
     typed::CallError,

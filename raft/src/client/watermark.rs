@@ -1,7 +1,7 @@
 //! Tracks what a handle has seen of a state, so that its [sequential](Consistency::Sequential) reads do not return an
 //! older one.
 
-use crate::{consensus::LogIndex, env::sync::Mutex, runtime::Consistency};
+use crate::{consensus::LogIndex, env::sync::Mutex, node::Consistency};
 
 /// What a handle and its clones have seen of a state.
 #[derive(Default)]

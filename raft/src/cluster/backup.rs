@@ -29,8 +29,8 @@ use crate::{
     consensus::{NodeId, SnapshotWriter},
     env::{self, Instant, thread},
     group::GroupId,
+    node::{Export, Outcome, RefusalReason, Ticket},
     protocol::PeerRequest,
-    runtime::{Export, Outcome, RefusalReason, Ticket},
     task::{block_on, join_all, sleep, timeout, until},
     util::backoff::Backoff,
 };

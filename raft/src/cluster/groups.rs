@@ -15,8 +15,8 @@ use crate::{
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, GroupReply, MetadataCommand},
+    node::StopReason,
     replica::{GroupConfig, Replica, ReplicaSlot},
-    runtime::StopReason,
     typed::{CallError, State},
 };
 

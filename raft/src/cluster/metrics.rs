@@ -11,9 +11,11 @@ use crate::{
 };
 
 /// The metrics of a server, unless it has stopped.
-impl MetricSource for Weak<Cluster> {
+pub(super) struct ClusterMetrics(pub(super) Weak<Cluster>);
+
+impl MetricSource for ClusterMetrics {
     fn describe(&self, page: &mut Page<'_>) {
-        let Some(cluster) = self.upgrade() else { return };
+        let Some(cluster) = self.0.upgrade() else { return };
         cluster.main_status().describe(page);
         cluster.metadata_replica.node.describe_host(page);
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);

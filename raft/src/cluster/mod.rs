@@ -60,9 +60,9 @@ use crate::{
     group::{GroupId, server_of},
     metadata::{MetadataCommand, MetadataReply},
     metrics::Metrics,
+    node::{NodeStatus, Outcome, Refusal, StopReason, internals::Outcomes},
     protocol::{GroupRequest, Reply, Response, Routing},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
-    runtime::{NodeStatus, Outcome, Outcomes, Refusal, StopReason},
     sessions::SessionResponse,
     task::{block_on, join_all, timeout},
     typed::CallError,
@@ -117,7 +117,11 @@ impl Cluster {
             Instant::now(),
         );
         Arc::new_cyclic(|cluster| Self {
-            metrics: Metrics::new(context.server, Arc::new(Weak::clone(cluster)), Arc::default()),
+            metrics: Metrics::new(
+                context.server,
+                Arc::new(metrics::ClusterMetrics(cluster.clone())),
+                Arc::default(),
+            ),
             watchdog: Mutex::new(watchdog::Watchdog::new(&config)),
             context,
             metadata_replica,

@@ -5,9 +5,9 @@ use crate::{
     consensus::NodeId,
     group::GroupId,
     metadata::{Admission, MemberChange, MemberReply, MetadataCommand, MetadataReply, NewMember},
+    node::RefusalReason,
     protocol::Response,
     replica::ServerContext,
-    runtime::RefusalReason,
 };
 
 /// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,

@@ -13,9 +13,9 @@ use crate::{
     client::value_in,
     env,
     group::{GroupId, server_of},
+    node::RefusalReason,
     protocol::{AdminRequest, BootstrapState, GroupRequest, PeerRequest, Request, Response},
     replica::Replica,
-    runtime::RefusalReason,
     task::{BoxFuture, timeout},
 };
 

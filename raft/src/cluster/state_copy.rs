@@ -7,8 +7,13 @@ use std::io::{self, Read as _, Write};
 use bytes::Bytes;
 
 use crate::{
-    client::Connection, consensus::EntryId, env::sync::Mutex, group::GroupId, protocol::PeerRequest,
-    runtime::Export, util::codec, wire,
+    client::Connection,
+    consensus::{EntryId, wire},
+    env::sync::Mutex,
+    group::GroupId,
+    node::Export,
+    protocol::PeerRequest,
+    util::codec,
 };
 
 /// The term and the index of the last entry in a copy, and the membership as of that entry.

@@ -14,8 +14,8 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group, server_of},
     health::Kind,
     metadata::{MemberState, Placement},
+    node::{NodeStatus, RefusalReason},
     replica::Replica,
-    runtime::{NodeStatus, RefusalReason},
     util::millis,
 };
 

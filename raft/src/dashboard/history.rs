@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use crate::{admin::ClusterStatus, env::Instant, metrics::Durations, runtime::Totals};
+use crate::{admin::ClusterStatus, env::Instant, metrics::Durations, node::Totals};
 
 /// The shortest time between two points.
 const STEP: Duration = Duration::from_secs(5);
@@ -61,7 +61,8 @@ mod tests {
     fn a_point_has_the_work_since_the_last_one_also_after_a_restart() {
         let (mut history, begin) = (History::default(), Instant::now());
         for (step, uptime_ms, commands) in [(0, 100, 50), (1, 5_100, 100), (2, 10, 5), (800, 20, 5)] {
-            let totals = Totals { commands, ..Totals::default() };
+            let mut totals = Totals::default();
+            totals.commands = commands;
             let server = ServerStatus { uptime_ms, totals, ..ServerStatus::default() };
             let status = ClusterStatus { servers: [(server.id, server)].into(), ..ClusterStatus::default() };
             history.note(u64::from(step) * 5_000, (begin + step * STEP, Arc::new(status)));

@@ -30,8 +30,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     env::sync::Mutex,
     group::GroupId,
-    runtime::Method,
-    storage::{FileSystem, OpenMode},
+    log::{FileSystem, OpenMode},
+    node::Method,
     util::{atomic_file, codec, resource_errors::is_damage},
 };
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::meta_file;
 use crate::{
     env,
+    log::FileSystem,
     metadata::{Admission, InitialMembers},
-    storage::FileSystem,
 };
 
 /// The content of the file `identity`.

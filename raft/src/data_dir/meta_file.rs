@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     env::OpenMode,
     error::ServerError,
-    storage::FileSystem,
+    log::FileSystem,
     util::{atomic_file, codec, resource_errors::is_shortage},
 };
 

@@ -37,7 +37,7 @@ pub(crate) use self::{
     restored::RestoredCluster,
     skips::Skips,
 };
-use crate::{env::sync_directories_above, error::ServerError, storage::FileSystem};
+use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
 
 /// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -167,7 +167,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::storage::tests::Observed;
+    use crate::observed::Observed;
 
     /// An earlier process may have created the directory, and crashed before it was durable.
     #[test]

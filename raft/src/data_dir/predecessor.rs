@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     consensus::{ConfChange, Entry, EntryKind, Membership, SnapshotWriter},
     metadata::{ClusterMetadata, MetadataCommand},
+    node::RestoreError,
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
-    state_machine::RestoreError,
     util::codec,
 };
 

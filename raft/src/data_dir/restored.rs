@@ -35,10 +35,10 @@ use crate::{
     },
     env::{file_system, fs::File, sync_directories_above},
     group::GroupId,
+    log::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode},
     logging,
     metadata::{Admission, InitialMember, InitialMembers, MetadataCommand, Supersede},
     sessions::{SessionCommand, SystemCommand, SystemState},
-    storage::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode},
 };
 
 /// The empty file that marks a directory as incomplete.

@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::meta_file;
-use crate::{env::sync::Mutex, error::ServerError, group::GroupId, storage::FileSystem};
+use crate::{env::sync::Mutex, error::ServerError, group::GroupId, log::FileSystem};
 
 /// What a server knows about the skipped commands of one group.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

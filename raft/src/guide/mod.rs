@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`getting_started`] | A first program: one server, then three on one machine, then three machines. **Start here.** |
 //! | [`raw_node`] | Driving a `RawNode` yourself: a cluster with your own loop, storage and network, step by step |
+//! | [`nodes`] | Our main loop without a server: three durable `Node`s over TCP |
 //! | [`guarantees`] | Every guarantee, with its assumptions and how it is checked |
 //! | [`state_machines`] | What you can replicate, what `apply` must not do, snapshots, and how a new version of your program changes the types |
 //! | [`patterns`] | Common uses of consensus, each with a short example to copy: locks, ids, workers, events and more. Also when not to use it |
@@ -28,7 +29,7 @@
 //! | [`faq`] | Questions that users of Raft libraries ask |
 //!
 //! Most of the guide is about [`Server`](crate::Server) and [`Client`](crate::Client). Most programs need nothing else.
-//! The [crate's front page](crate) lists the layers below them.
+//! The [crate's front page](crate) lists the levels below them.
 
 pub mod getting_started {
     #![doc = include_str!("getting_started.md")]
@@ -36,6 +37,10 @@ pub mod getting_started {
 
 pub mod raw_node {
     #![doc = include_str!("raw_node.md")]
+}
+
+pub mod nodes {
+    #![doc = include_str!("nodes.md")]
 }
 
 pub mod guarantees {

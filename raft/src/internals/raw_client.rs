@@ -6,13 +6,16 @@ use bytes::Bytes;
 
 use crate::{
     group::GroupId,
-    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Response},
-    runtime::Consistency,
-    sessions::SessionCommand,
-    transport::tcp::{
-        Role, TcpOptions, WriteHalf, connect_to_server,
-        frame::{self, FrameReader, Kind},
+    node::{
+        Consistency,
+        internals::{
+            WriteHalf, connect_to_server,
+            frame::{self, FrameReader, Kind},
+        },
     },
+    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Response},
+    sessions::SessionCommand,
+    transport::tcp::{Role, TcpOptions},
 };
 
 /// One connection to a server.

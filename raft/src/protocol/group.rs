@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Batch, Request};
-use crate::{group::GroupId, runtime::Consistency, sessions::SessionResponse};
+use crate::{group::GroupId, node::Consistency, sessions::SessionResponse};
 
 /// A request to a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -18,7 +18,7 @@ pub(crate) use self::{
     peer::{BootstrapState, Located, LogSummaries, PeerRequest, ReplicaSummary, VersionSupport},
 };
 pub(crate) use crate::sessions::Reply;
-use crate::{group::GroupId, runtime::RefusalReason, transport::tcp::Role, util::codec};
+use crate::{group::GroupId, node::RefusalReason, transport::tcp::Role, util::codec};
 
 /// A request to a server. The first two are those of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ pub(crate) enum Response {
     Value(Bytes),
     /// The next part of a download. More responses follow with the same id, up to [`Done`](Self::Done) or [`Failed`](Self::Failed).
     Chunk(Bytes),
-    /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::wire::encode_entry).
+    /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::consensus::wire::encode_entry).
     Entries(Vec<Bytes>),
     /// The server that has sent the request was removed from the cluster.
     Removed,
@@ -155,7 +155,7 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{runtime::Consistency, sessions::SessionResponse};
+    use crate::{node::Consistency, sessions::SessionResponse};
 
     #[test]
     fn the_messages_of_clients_have_the_bytes_that_are_documented() {

@@ -8,8 +8,8 @@ use super::GroupRequest;
 use crate::{
     NodeId,
     group::GroupId,
+    log::internals::LogSummary,
     metadata::{InitialMember, InitialMembers, NewMember},
-    storage::LogSummary,
 };
 
 /// A request that needs the role of a server. Each names the type of the [value](super::Response::Value) that answers it.

@@ -79,8 +79,8 @@ fn of_payload(command: &[u8]) -> Option<Role> {
 mod tests {
     use super::*;
     use crate::{
+        node::Consistency,
         protocol::{Batch, Read},
-        runtime::Consistency,
     };
 
     #[test]

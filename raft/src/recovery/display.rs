@@ -10,7 +10,7 @@ use super::{
 use crate::{
     consensus::{LogIndex, NodeId},
     group::{GroupId, describe_group},
-    storage::describe_entries,
+    log::internals::describe_entries,
 };
 
 /// Prints one line for the server, one for each group, and one for the damage.

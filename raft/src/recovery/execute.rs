@@ -15,10 +15,10 @@ use crate::{
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
+    log::{DiskReader, internals::OfflineLog},
     metadata::ClusterMetadata,
-    runtime::Export,
+    node::Export,
     sessions::SystemState,
-    storage::{DiskReader, OfflineLog},
 };
 
 /// The number of no-op entries that are written at once.

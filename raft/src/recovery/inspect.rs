@@ -14,9 +14,12 @@ use crate::{
     env::{file_system, fs},
     error::ServerError,
     group::GroupId,
+    log::{
+        DiskReader, OpenError,
+        internals::{LogSummary, OfflineLog},
+    },
     metadata::{ClusterMetadata, InitialMembers},
-    runtime::is_checkpoint_marker,
-    storage::{DiskReader, LogSummary, OfflineLog, OpenError},
+    node::internals::is_checkpoint_marker,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -85,7 +88,7 @@ pub(super) struct UsableSnapshot {
 }
 
 /// Returns why a server would not start with this directory although its log can be opened, for example because its file
-/// `identity` is lost. `incarnation` is the [id of that log](crate::storage::LogReport::incarnation), which this does not read.
+/// `identity` is lost. `incarnation` is the [id of that log](crate::log::LogReport::incarnation), which this does not read.
 ///
 /// Returns `None` if there is no such damage, or if the directory does not belong to a member of a cluster.
 #[must_use]

@@ -7,8 +7,8 @@ use crate::{
     consensus::{Entry, EntryId, Membership},
     data_dir::{changed_membership, metadata_command},
     group::GroupId,
+    log::internals::LogSummary,
     metadata::{ClusterMetadata, InitialMembers},
-    storage::LogSummary,
 };
 
 /// The replicas of one group, each with the index of its report.

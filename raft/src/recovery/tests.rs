@@ -11,8 +11,8 @@ use crate::{
     data_dir::{Predecessor, RestoredCluster, Skips, example, initial_snapshot},
     env::file_system,
     group::GroupId,
+    log::{DamagedEntries, internals::LogSummary},
     sessions::SystemState,
-    storage::{DamagedEntries, LogSummary},
 };
 
 /// The group "orders", which has replicas on all three servers.

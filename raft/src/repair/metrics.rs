@@ -1,9 +1,6 @@
 //! The metrics of repairs.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 
@@ -18,7 +15,7 @@ pub(crate) struct RepairMetrics {
     pub(crate) scrubbed_bytes: Counter,
 }
 
-impl MetricSource for Arc<RepairMetrics> {
+impl MetricSource for RepairMetrics {
     fn describe(&self, page: &mut Page<'_>) {
         let help = "Replicas on this server with damaged entries or snapshots that are not repaired yet";
         page.gauge("quorate_groups_damaged", help, self.damaged_groups.load(Ordering::Relaxed));

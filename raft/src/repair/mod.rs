@@ -1,7 +1,7 @@
 //! Repairs damaged entries and snapshots with the copies on other servers. `docs/recovery.md` explains why this is safe.
 //!
 //! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018), but no leader
-//! is needed. The [log](crate::storage) knows the index and the term of each damaged entry. Any server with an entry of
+//! is needed. The [log](crate::log) knows the index and the term of each damaged entry. Any server with an entry of
 //! that index and term has the same entry (§5.3).
 //!
 //! A replica whose log is damaged does not start, so it neither votes nor acknowledges anything. A replica that is
@@ -38,9 +38,12 @@ use crate::{
     consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
     health::{Conditions, event},
+    log::{
+        DiskLog, DiskReader,
+        internals::{LogSummary, describe_entries},
+    },
+    node::Export,
     protocol::ReplicaSummary,
-    runtime::Export,
-    storage::{DiskLog, DiskReader, LogSummary, describe_entries},
 };
 
 /// The other servers of the cluster.

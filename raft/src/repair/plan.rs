@@ -6,8 +6,8 @@ use super::{Summaries, voters::Electorate};
 use crate::{
     consensus::NodeId,
     group::GroupId,
+    log::internals::{LogSummary, describe_entries},
     protocol::ReplicaSummary,
-    storage::{LogSummary, describe_entries},
     util::list,
 };
 

@@ -9,7 +9,7 @@ use std::{
 use crate::{
     env::Instant,
     group::GroupId,
-    storage::{DiskLog, SegmentCheck},
+    log::{DiskLog, internals::SegmentCheck},
 };
 
 /// Each read counts as at least this many bytes, because it costs the disk as much.
@@ -65,8 +65,8 @@ impl Scrubber {
             }
             bytes += read.unwrap_or_default();
             let cost = read.unwrap_or_default().max(READ_BYTES_MIN);
-            self.since +=
-                Duration::from_micros(cost.saturating_mul(1_000_000) / self.bytes_per_second.max(1));
+            self.since = self.since
+                + Duration::from_micros(cost.saturating_mul(1_000_000) / self.bytes_per_second.max(1));
         }
         bytes
     }

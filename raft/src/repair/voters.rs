@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     consensus::{JointConfig, LogIndex, NodeId, Storage as _, StorageError},
     data_dir::changed_membership,
-    storage::{DiskReader, LogSummary},
+    log::{DiskReader, internals::LogSummary},
 };
 
 /// The size of the entries that are read at once, in bytes.

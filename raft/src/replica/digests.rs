@@ -12,11 +12,11 @@ use std::{
 
 use super::state_type::StateType;
 use crate::{
-    LogIndex,
+    consensus::LogIndex,
     env::{self, Instant, sync::Mutex},
     group::GroupId,
+    log::internals::checksum,
     protocol::{ReplicaDigest, StateHash},
-    storage::checksum,
     typed::UserState,
     util::{blocking_pool::BlockingPool, millis},
 };

@@ -59,8 +59,7 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     group::{GroupId, describe_group},
-    runtime::{Failure, FailureCause, Method, panic_message},
-    state_machine::UnknownCommand,
+    node::{Failure, FailureCause, Method, UnknownCommand, internals::panic_message},
     typed::DatabaseError,
 };
 

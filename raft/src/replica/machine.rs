@@ -23,12 +23,14 @@ use super::{
 use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotWriter, Term},
     group::GroupId,
-    runtime::{Check, Failure, LogClock, Machine, MachineStatus, Method, StopReason},
+    node::{
+        Commit, Failure, Method, RestoreError, StateError, StopReason, UnknownCommand,
+        internals::{Check, LogClock, Machine, MachineStatus},
+    },
     sessions::{
         FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SnapshotHeader,
         StoredSessions, SystemCommand, SystemState, stamp,
     },
-    state_machine::{Commit, RestoreError, StateError, UnknownCommand},
     typed::{DatabaseError, UserState},
     util::codec,
 };

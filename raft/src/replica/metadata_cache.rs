@@ -22,9 +22,9 @@ use crate::{
     env::sync::{Mutex, RwLock, RwLockReadGuard},
     group::{GroupId, server_of},
     metadata::{Admission, ClusterMetadata, MemberTable, MetadataCommand, MetadataReply},
+    node::{RestoreError, UnknownCommand},
     sessions::Reply,
-    state_machine::{RestoreError, UnknownCommand},
-    transport::TcpTransport,
+    transport::tcp::TcpTransport,
     typed::{DatabaseError, UserState},
     util::codec,
 };

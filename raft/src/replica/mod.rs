@@ -36,8 +36,8 @@ use self::{
 use crate::{
     consensus::{NodeId, StateRole},
     group::GroupId,
+    node::{Consistency, Handle, Outcome, RefusalReason, Ticket, internals::Outcomes},
     protocol::{Read, ReadResult, Replies},
-    runtime::{Consistency, Handle, Outcome, Outcomes, RefusalReason, Ticket},
     sessions::SessionResponse,
     task::{sleep, until},
 };

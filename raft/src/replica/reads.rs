@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{
     consensus::LogIndex,
+    node::{Consistency, Handle, Outcome, RefusalReason, internals::Completion},
     protocol::ReadResult,
-    runtime::{Completion, Consistency, Handle, Outcome, RefusalReason},
     typed::UserState,
     util::blocking_pool::BlockingPool,
 };

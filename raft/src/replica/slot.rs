@@ -21,9 +21,8 @@ use crate::{
     },
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    runtime::{Node, Part, StartError, StopReason},
-    state_machine::StateError,
-    storage::OpenError,
+    log::OpenError,
+    node::{Node, Part, StartError, StateError, StopReason},
     typed::{CallError, DatabaseError, Place, State, UserState},
 };
 

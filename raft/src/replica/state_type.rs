@@ -11,10 +11,9 @@ use bytes::Bytes;
 use super::failure::TEXT_BYTES;
 use crate::{
     metadata::MetadataCommand,
+    node::{UnknownCommand, internals::Check},
     protocol::{ReadResult, VersionSupport},
-    runtime::Check,
     sessions::{FormatError, SessionCommand, SystemCommand},
-    state_machine::UnknownCommand,
     typed::{self, DatabaseError, Digest, State},
     util::codec,
 };

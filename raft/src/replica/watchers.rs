@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::{
     env::sync::Mutex,
-    runtime::{Completion, Outcome, Ticket},
+    node::{Outcome, Ticket, internals::Completion},
     task::{Sleep, sleep},
 };
 

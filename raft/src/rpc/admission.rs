@@ -200,7 +200,7 @@ fn lanes_of(group: GroupId) -> std::ops::RangeInclusive<LaneId> {
     (group, RequestKind::Command)..=(group, RequestKind::Watch)
 }
 
-impl MetricSource for Arc<AdmissionControl> {
+impl MetricSource for AdmissionControl {
     fn describe(&self, page: &mut Page<'_>) {
         let help = "The memory that the connections of clients hold, beyond 16 KiB each";
         page.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);

@@ -1,7 +1,7 @@
 //! The connection of one client. Its thread also serves other connections, so nothing here may block.
 
 use std::{
-    io::{self, ErrorKind, Read as _},
+    io::{self, ErrorKind},
     mem,
     sync::atomic::Ordering,
     time::Duration,
@@ -17,11 +17,12 @@ use super::{
 use crate::{
     env::Instant,
     health::event,
-    protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
-    transport::tcp::{
-        self, ReadHalf, Role, WriteHalf,
+    node::internals::{
+        self, ReadHalf, WriteHalf,
         frame::{self, FrameError, Kind},
     },
+    protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
+    transport::tcp::Role,
 };
 
 /// After this number of reads or writes, other connections have their turn.
@@ -107,8 +108,8 @@ pub(super) enum Next {
 }
 
 impl Connection {
-    pub(super) fn new(connection: tcp::Connection, requests: Requests) -> Self {
-        let tcp::Connection { reading, writing } = connection;
+    pub(super) fn new(connection: internals::Connection, requests: Requests) -> Self {
+        let internals::Connection { reading, writing } = connection;
         Self {
             role: reading.codec.role(),
             reading,

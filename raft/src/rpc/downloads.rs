@@ -16,8 +16,8 @@ use crate::{
         channel::{Receiver, Sender, bounded},
         thread,
     },
+    node::{Outcome, RefusalReason, internals::Completion},
     protocol::Response,
-    runtime::{Completion, Outcome, RefusalReason},
     task::BoxFuture,
 };
 

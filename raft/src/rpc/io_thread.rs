@@ -21,8 +21,11 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
-    runtime::{Completion, Outcome, Ticket, panic_message},
-    transport::tcp::{self, READ_BYTES, Role},
+    node::{
+        Outcome, Ticket,
+        internals::{self, Completion, READ_BYTES, panic_message},
+    },
+    transport::tcp::Role,
 };
 
 /// The interval of [pongs](Connection::tick), and of the checks for connections that are
@@ -46,7 +49,7 @@ pub(super) struct IoThread {
 /// The new clients of an I/O thread.
 pub(super) struct Queue {
     /// `None` if the thread has ended or must end.
-    accepted: Mutex<Option<Vec<tcp::Connection>>>,
+    accepted: Mutex<Option<Vec<internals::Connection>>>,
     /// Waits for a [`flush`](Self::flush).
     flush: Mutex<Option<Completion<()>>>,
     wakeups: Arc<Wakeups>,
@@ -54,7 +57,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Passes a new client to the thread. If the thread has ended, the connection is closed.
-    pub(super) fn put(&self, client: tcp::Connection) {
+    pub(super) fn put(&self, client: internals::Connection) {
         if let Some(accepted) = &mut *self.accepted.lock() {
             accepted.push(client);
         }

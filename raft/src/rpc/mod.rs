@@ -41,8 +41,8 @@ pub(crate) use self::{admission::AdmissionControl, requests::Service, service::R
 use crate::{
     env::thread,
     health::Conditions,
+    node::internals::{ClientAcceptor, Connection},
     task::{any, block_on_timeout},
-    transport::tcp::{ClientAcceptor, Connection},
 };
 
 /// The maximum number of I/O threads. The node's own threads need processors too.

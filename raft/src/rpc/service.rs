@@ -18,9 +18,9 @@ use crate::{
     consensus::StorageError,
     group::GroupId,
     health::Kind,
+    node::{Outcome, internals::Completion},
     protocol::{AdminRequest, PeerRequest, Request, Response},
     replica::ServerContext,
-    runtime::{Completion, Outcome},
     util::blocking_pool::BlockingPool,
 };
 

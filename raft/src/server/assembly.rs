@@ -16,20 +16,17 @@ use crate::{
     error::ServerError,
     group::{GroupId, MAIN_NAME},
     health::Conditions,
+    log::{DiskLog, internals::OnDamage},
     logging,
     metadata::Admission,
+    node::{Host, StopReason, internals::Completion},
     repair::{Repairer, Scrubber},
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Replica, ReplicaSlot, ServerContext,
         read_threads,
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
-    runtime::{Completion, Host, StopReason},
-    storage::{DiskLog, OnDamage},
-    transport::{
-        TcpTransport,
-        tcp::{Identity, TcpError},
-    },
+    transport::tcp::{Identity, TcpError, TcpTransport},
     typed::{State, States},
     util::resource_errors::is_shortage,
 };

@@ -13,13 +13,10 @@ use super::Server;
 use crate::{
     consensus::{Config, NodeId},
     error::ServerError,
+    log::DiskOptions,
     logging::{self, default_logger},
-    runtime::Options,
-    storage::DiskOptions,
-    transport::{
-        TcpOptions,
-        tcp::{Secret, SecretError},
-    },
+    node::Options,
+    transport::tcp::{Secret, SecretError, TcpOptions},
     typed::State,
 };
 

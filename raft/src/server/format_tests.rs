@@ -12,17 +12,17 @@ use crate::{
     consensus::{LogIndex, NodeId},
     data_dir::{IdentityFile, Stage},
     group::GroupId,
+    log::{DamagedEntries, internals::LogSummary},
     metadata::{
         Admission, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers, MemberChange,
         MemberReply, MetadataCommand, MetadataReply, NewMember, Skip, Supersede,
     },
+    node::{Consistency, RefusalReason},
     protocol::{
         AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
         ReplicaSummary, Reply, Request, Response, Routing, VersionSupport,
     },
-    runtime::{Consistency, RefusalReason},
     sessions::{SessionId, SessionRefusal, SessionResponse, SystemCommand},
-    storage::{DamagedEntries, LogSummary},
     util::codec::{decode, encode},
 };
 

@@ -7,8 +7,8 @@ use crate::{
     cluster::Cluster,
     error::ServerError,
     group::GroupId,
+    node::internals::{ThreadRole, check_settings},
     replica::GroupConfig,
-    runtime::{ThreadRole, check_settings},
     transport::Transport,
     typed::State,
 };

@@ -43,7 +43,7 @@
 //! # }
 //! ```
 //!
-//! A [`Server`] is a [`Node`](crate::Node) with a durable log, a network, client sessions and a table of the
+//! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a network, client sessions and a table of the
 //! servers. You do not need to assign ids to the servers. They create a cluster together, and store each other's
 //! addresses. Programs that do not run a server use the cluster with a [`Client`](crate::Client).
 //!
@@ -78,11 +78,13 @@ pub(crate) mod format_tests;
 mod group_builder;
 
 mod repair;
+#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a simulation has no signals")]
+mod signals;
 mod startup;
 
 use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
 
-use self::assembly::Threads;
+use self::{assembly::Threads, signals::Signals};
 pub use self::{
     builder::{ServerBuilder, ServerConfig},
     group_builder::GroupBuilder,
@@ -92,11 +94,11 @@ use crate::{
     client::Group,
     cluster::Cluster,
     consensus::NodeId,
-    env::{Signals, sync::Mutex, thread},
+    env::{sync::Mutex, thread},
     group::GroupId,
     logging,
     metrics::Metrics,
-    runtime::{StopReason, ThreadRole},
+    node::{StopReason, internals::ThreadRole},
     typed::State,
 };
 pub use crate::{error::ServerError, replica::GroupConfig};

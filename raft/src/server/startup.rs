@@ -17,7 +17,7 @@ use crate::{
     health::Conditions,
     metadata::{Admission, NewMember},
     rpc::{AdmissionControl, RpcServer, Service},
-    transport::TcpTransport,
+    transport::tcp::{Identity, TcpTransport},
 };
 
 /// The maximum number of connections to a server that has no cluster yet.
@@ -67,7 +67,12 @@ impl Settings {
     /// Has `service` respond to other servers until the result is dropped, if this server listens.
     fn listen_with(&self, service: impl Service + 'static) -> Result<Option<TcpTransport>, ServerError> {
         let Some(listen) = &self.listen else { return Ok(None) };
-        let port = TcpTransport::bind_for_clients(listen, self.config.tcp.clone(), &self.logger);
+        let port = TcpTransport::bind_with(
+            listen,
+            Identity::default(),
+            self.config.tcp.clone(),
+            &Conditions::new(self.logger.clone()),
+        );
         let port = port.map_err(|error| listen_error(listen, error))?;
         let rpc = RpcServer::start(
             Arc::new(service),

@@ -1,7 +1,7 @@
 //! Client sessions: each command takes effect exactly once, even if it is proposed several times (thesis §6.3).
 //!
 //! When a leader fails, its clients do not know whether their commands were applied
-//! ([`Outcome::Unknown`](crate::Outcome::Unknown)). If a client tries again, the command may be applied twice. If it
+//! ([`Outcome::Unknown`](crate::node::Outcome::Unknown)). If a client tries again, the command may be applied twice. If it
 //! does not, the command may be lost. In a session, the client gives each command a **sequence number**, and the state
 //! machine stores the response with this number. If the same command comes again, it changes nothing and gets the first
 //! response.

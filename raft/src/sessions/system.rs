@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{SessionCommand, StoredSessions};
 use crate::{
-    state_machine::{RestoreError, UnknownCommand},
+    node::{RestoreError, UnknownCommand},
     util::codec,
 };
 

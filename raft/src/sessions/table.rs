@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     consensus::LogIndex,
-    state_machine::{SessionUsage, Timestamp},
+    node::{SessionUsage, internals::Timestamp},
 };
 
 // Changing one of the next three numbers changes the results of commands that are already in logs.

@@ -21,7 +21,7 @@ use crate::{
         sync::{Condvar, Mutex, unlocked},
         thread,
     },
-    runtime::call,
+    node::internals::call,
 };
 
 /// A future that completes when the pause has ended.
@@ -123,7 +123,7 @@ impl Timer {
         let mut state = self.state.lock();
         while let Some((&end, _)) = state.tasks.first_key_value() {
             if end.0 > Instant::now() {
-                self.sooner.wait_until(&mut state, end.0);
+                self.sooner.wait_for(&mut state, end.0 - Instant::now());
             } else if let Some(task) = state.tasks.remove(&end) {
                 // Release the lock first, because an executor may poll the task in this call.
                 unlocked(&mut state, || call(Waker::wake, task));

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::encoding::EncodingError;
+use super::EncodingError;
 use crate::{
-    runtime::{Outcome, Refusal, RefusalReason, UnknownReason},
+    node::{Outcome, Refusal, RefusalReason, UnknownReason},
     sessions::SessionRefusal,
     transport::tcp::Role,
 };
@@ -116,17 +116,16 @@ pub enum CallError {
 
 quorate_consensus::debug_as_display!(CallError);
 
-impl<T> Outcome<T> {
-    pub(crate) fn into_result(self) -> Result<T, CallError> {
-        match self {
-            Self::Applied(response) => Ok(response),
-            Self::NotAccepted(refusal) => Err(refusal.into()),
-            Self::Unknown(reason) => Err(CallError::Unknown(reason)),
+impl CallError {
+    /// Returns the value of an outcome, or its error.
+    pub(crate) fn check<T>(outcome: Outcome<T>) -> Result<T, Self> {
+        match outcome {
+            Outcome::Applied(response) => Ok(response),
+            Outcome::NotAccepted(refusal) => Err(refusal.into()),
+            Outcome::Unknown(reason) => Err(Self::Unknown(reason)),
         }
     }
-}
 
-impl CallError {
     /// A request was sent to another server, and its response will not arrive.
     pub(crate) const UNANSWERED: Self = Self::Unknown(UnknownReason::ForwardUnanswered);
     pub(crate) const STOPPED: Self = Self::refused(RefusalReason::Stopped);

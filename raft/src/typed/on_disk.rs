@@ -17,16 +17,14 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::snapshot::{DatabaseSnapshot, SnapshotFile};
 use self::{journal::Journal, snapshot::read_format};
 use super::{
-    Digest, Place,
-    encoding::decode_command,
+    Digest, Place, decode_command,
     state::{Database, State, UserState, encode_reply},
-    verify::write_and_verify,
+    write_and_verify,
 };
 use crate::{
     consensus::SnapshotWriter,
-    runtime::wait_for_descriptor,
+    node::{Commit, RestoreError, UnknownCommand, internals::wait_for_descriptor},
     sessions::Reply,
-    state_machine::{Commit, RestoreError, UnknownCommand},
 };
 
 /// Any error of a database. The operator `?` converts other errors into it.
@@ -58,7 +56,7 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 /// # Errors
 /// If a command, a timer or a migration returns an error, or the commit that follows it, the replica
 /// [stops applying](crate::guide::failures) and names the index. After any other error, the server or the group stops with
-/// [`StopReason::State`](crate::runtime::StopReason::State). Nothing is lost: after a restart, the state continues from
+/// [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state continues from
 /// the last commit, and the log has all later commands. So return only errors of the disk and the database this way.
 /// Report invalid commands in the reply.
 pub trait OnDiskStateMachine: Send + Sized + 'static {

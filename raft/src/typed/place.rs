@@ -19,8 +19,8 @@ use crate::{
     consensus::NodeId,
     env::{PerProcess, sync_directories_above},
     group::GroupId,
-    runtime::wait_for_descriptor,
-    storage::FileSystem,
+    log::FileSystem,
+    node::internals::wait_for_descriptor,
     util::atomic_file,
 };
 

@@ -11,15 +11,13 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    DatabaseError, Replicated,
-    encoding::{Digest, EncodingError, decode, encode_to_vec, encode_within},
-    place::Place,
-    state_machine::Typed,
+    DatabaseError, Digest, EncodingError, Replicated, Typed, decode, decode_command, encode_to_vec,
+    encode_within, place::Place,
 };
 use crate::{
     consensus::SnapshotWriter,
+    node::{Commit, RestoreError, StateMachine, UnknownCommand},
     sessions::Reply,
-    state_machine::{Commit, RestoreError},
 };
 
 /// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
@@ -81,7 +79,7 @@ pub trait State: Clone + Send + 'static {
 /// [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
 #[doc(hidden)]
 pub trait UserState: Send {
-    /// Fails with [`UnknownCommand`](crate::UnknownCommand) if the command cannot be decoded.
+    /// Fails with [`UnknownCommand`](crate::node::UnknownCommand) if the command cannot be decoded.
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError>;
 
     fn advance_time(&mut self, _passed: Duration) -> Result<(), DatabaseError> {
@@ -174,5 +172,45 @@ impl<R: Replicated> State for R {
 
     fn decode_view(bytes: &[u8]) -> Result<R, EncodingError> {
         decode(bytes)
+    }
+}
+
+impl<R: Replicated> UserState for Typed<R> {
+    fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
+        Ok(encode_reply(self.state_mut().apply(decode_command(command).map_err(UnknownCommand::new)?)))
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.state_mut().advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state().next_deadline()
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.state_mut().begin_epoch(epoch);
+    }
+
+    fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
+        self.state_mut().begin_version(version);
+        Ok(())
+    }
+
+    fn borrow_view(&self) -> Option<&dyn Any> {
+        Some(self.state())
+    }
+
+    fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
+        Ok(Box::new(self.state().clone()))
+    }
+
+    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+        StateMachine::snapshot(self)
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        StateMachine::restore(self, snapshot)
     }
 }

@@ -11,7 +11,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{EncodingError, Replicated, Typed, decode, encode};
 use crate::{
-    EntryId, LogIndex, StateMachine,
+    consensus::{EntryId, LogIndex},
+    node::StateMachine,
     replica::test_support::Host,
     sessions::{Reply, SessionCommand, SessionOptions, SessionResponse},
 };
@@ -165,7 +166,7 @@ fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
 
 #[test]
 fn sessions_keep_replies_and_pass_on_what_is_not_known() {
-    use crate::runtime::Machine as _;
+    use crate::node::internals::Machine as _;
 
     let host = Host::new();
     let mut machine = host.start(1, Names::default()).0;
@@ -189,7 +190,7 @@ fn sessions_keep_replies_and_pass_on_what_is_not_known() {
         assert_eq!(restored.view::<Names>(), machine.view());
         assert!(restored.check()(&newer).is_err());
         assert_eq!(restored.apply_next(newer).unwrap(), None);
-        assert_eq!(restored.failure().unwrap().cause, crate::runtime::FailureCause::UnknownCommand);
+        assert_eq!(restored.failure().unwrap().cause, crate::node::FailureCause::UnknownCommand);
     }
     assert!(restored.check()(&open).is_ok() && restored.check()(&second).is_ok());
 }

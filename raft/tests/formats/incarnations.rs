@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{NodeId, TcpOptions, TcpTransport, logging, transport::tcp::Identity};
+use quorate::{
+    NodeId, logging,
+    transport::tcp::{Identity, TcpOptions, TcpTransport},
+};
 
 use crate::files;
 

@@ -3,9 +3,14 @@
 use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 
 use quorate::{
-    ChangeStep, ConfChange, Context, DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, EntryKind,
-    GroupId, HardState, LogIndex, Membership, NodeId, Proposal, Ready, Storage as _, StorageWriter as _,
-    Term, internals::Overrides, logging, storage::OpenError,
+    GroupId, NodeId,
+    consensus::{
+        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership,
+        Proposal, Ready, Storage as _, StorageWriter as _, Term,
+    },
+    internals::Overrides,
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
+    logging,
 };
 
 use crate::{files, server::copy};

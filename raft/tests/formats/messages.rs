@@ -1,9 +1,12 @@
-//! Messages between nodes, as `quorate::wire` encodes them.
+//! Messages between nodes, as `quorate::consensus::wire` encodes them.
 
 use bytes::{Bytes, BytesMut};
 use quorate::{
-    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, wire,
+    NodeId,
+    consensus::{
+        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
+        MajorityConfig, Membership, Message, Proposal, Snapshot, Term, Transition, wire,
+    },
 };
 
 use crate::files;

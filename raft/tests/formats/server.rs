@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use quorate::{DiskOptions, Replicated, Server, ServerBuilder, logging};
+use quorate::{Replicated, Server, ServerBuilder, log::DiskOptions, logging};
 
 use crate::files;
 

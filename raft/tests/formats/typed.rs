@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate::{
-    Replicated, StateMachine,
+    Replicated,
+    node::StateMachine,
     typed::{self, Typed},
 };
 use serde::{Deserialize, Serialize};

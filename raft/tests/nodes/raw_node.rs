@@ -3,8 +3,13 @@
 use std::path::Path;
 
 use quorate::{
-    Bytes, ChangeStep, ConfChange, Config, DiskLog, DiskOptions, DiskStorage, Envelope, GroupId, LogIndex,
-    Membership, NodeId, RawNode, Snapshot, StateRole, Storage, StorageWriter, discard_logger,
+    GroupId, NodeId,
+    consensus::discard_logger,
+    consensus::{
+        Bytes, ChangeStep, ConfChange, Config, Envelope, LogIndex, Membership, RawNode, Snapshot, StateRole,
+        Storage, StorageWriter,
+    },
+    log::{DiskLog, DiskOptions, DiskStorage},
 };
 
 struct Node {

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Outcome, Ticket};
+use quorate::node::{Outcome, Ticket};
 
 /// How long a test waits for something that must happen. On a busy machine, this may take long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(180);

@@ -17,10 +17,11 @@ use clap::Parser;
 use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
-    Consistency, Group, Server, Status,
+    Consistency, Group, Server,
     admin::{AdminError, Operation},
+    consensus::Status,
     logging::{self, Level},
-    runtime::StopReason,
+    node::StopReason,
     server::ServerError,
 };
 use stats_alloc::INSTRUMENTED_SYSTEM;

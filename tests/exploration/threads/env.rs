@@ -20,7 +20,7 @@ pub(crate) mod sync {
     use std::{
         ops::{Deref, DerefMut},
         sync::PoisonError,
-        time::{Duration, Instant},
+        time::Duration,
     };
 
     pub(crate) use loom::sync::atomic::{AtomicUsize, Ordering};
@@ -39,10 +39,6 @@ pub(crate) mod sync {
 
         pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
             MutexGuard(Some(self.0.lock().unwrap_or_else(PoisonError::into_inner)))
-        }
-
-        pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-            self.0.try_lock().ok().map(|guard| MutexGuard(Some(guard)))
         }
     }
 
@@ -65,14 +61,6 @@ pub(crate) mod sync {
     pub(crate) struct Condvar(loom::sync::Condvar);
 
     impl Condvar {
-        pub(crate) fn new() -> Self {
-            Self::default()
-        }
-
-        pub(crate) fn notify_one(&self) {
-            self.0.notify_one();
-        }
-
         pub(crate) fn notify_all(&self) {
             self.0.notify_all();
         }
@@ -83,11 +71,6 @@ pub(crate) mod sync {
         }
 
         pub(crate) fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _timeout: Duration) -> bool {
-            self.wait(guard);
-            false
-        }
-
-        pub(crate) fn wait_until<T>(&self, guard: &mut MutexGuard<'_, T>, _deadline: Instant) -> bool {
             self.wait(guard);
             false
         }

@@ -23,7 +23,7 @@ use std::{
 use loom::{sync::Arc, thread};
 use quorate_consensus as consensus;
 
-#[path = "../../../raft/src/runtime"]
+#[path = "../../../raft/node/src"]
 #[expect(dead_code, unreachable_pub, reason = "the rest of the library uses more of these files")]
 mod runtime {
     pub(crate) use request::{
@@ -59,9 +59,16 @@ mod runtime {
     }
 }
 
-#[path = "../../../raft/src/util"]
+#[path = "../../../raft/env/src/util"]
+#[expect(unreachable_pub, reason = "other crates use it")]
 mod util {
     pub(crate) mod notifier;
+}
+
+use self::env::sync;
+
+mod internals {
+    pub(crate) use crate::runtime::ThreadRole;
 }
 
 mod group {

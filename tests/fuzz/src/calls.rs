@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, fmt};
 
-use quorate::{ConfChange, Envelope, LogIndex, NodeId, RawNode, SnapshotStatus};
+use quorate::{
+    NodeId,
+    consensus::{ConfChange, Envelope, LogIndex, RawNode, SnapshotStatus},
+};
 
 use super::{
     choices::Choices,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate::{Envelope, MemStorage, RawNode, StorageWriter};
+use quorate::consensus::{Envelope, MemStorage, RawNode, StorageWriter};
 use slog::{Discard, Logger, o};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use quorate::{
+use quorate::consensus::{
     Entries, EntryId, LogIndex, MemStorage, Membership, RaftState, Snapshot, Storage, StorageError, Term,
 };
 

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use quorate::{
-    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-    MajorityConfig, MemStorage, Membership, Message, NodeId, Proposal, Snapshot, Status, Storage, Term,
-    Transition,
+    NodeId,
+    consensus::{
+        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
+        MajorityConfig, MemStorage, Membership, Message, Proposal, Snapshot, Status, Storage, Term,
+        Transition,
+    },
 };
 
 use super::choices::Choices;

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use quorate::{
-    Client, Replicated, Server, TcpOptions,
+    Client, Replicated, Server,
     internals::{RawClient, Verdict},
-    transport::tcp::{Role, Secret},
+    transport::tcp::{Role, Secret, TcpOptions},
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

@@ -1,6 +1,9 @@
 //! The initial state of a node: its configuration, and the contents of its disk.
 
-use quorate::{Config, HardState, LogIndex, MemStorage, Membership, NodeId, Term};
+use quorate::{
+    NodeId,
+    consensus::{Config, HardState, LogIndex, MemStorage, Membership, Term},
+};
 
 use super::{choices::Choices, messages::membership};
 use harness::log_of;

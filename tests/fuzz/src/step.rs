@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Envelope, LogIndex, MemStorage, Message, NodeId, Ready, ReadyError, Status, Storage, Term};
+use quorate::{
+    NodeId,
+    consensus::{Envelope, LogIndex, MemStorage, Message, Ready, ReadyError, Status, Storage, Term},
+};
 
 use super::{
     calls::{Call, Drive},

@@ -1,7 +1,7 @@
 //! Fuzzes the decoder of messages.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate::{
+use quorate::consensus::{
     ConfChange, EntryId, EntryKind, Membership, Message,
     wire::{decode, encode},
 };

@@ -1,7 +1,10 @@
 //! Changes of membership: nodes of either kind can propose them, and both kinds apply them in the same way.
 
 use interop::{Cluster, Kind, Members};
-use quorate::{ChangeStep, ConfChange, NodeId, Transition};
+use quorate::{
+    NodeId,
+    consensus::{ChangeStep, ConfChange, Transition},
+};
 
 use ChangeStep::{AddLearner, AddVoter, Remove};
 

@@ -1,7 +1,10 @@
 //! Snapshots in both directions, with every kind of membership.
 
 use interop::Cluster;
-use quorate::{ChangeStep, ConfChange, NodeId, Transition};
+use quorate::{
+    NodeId,
+    consensus::{ChangeStep, ConfChange, Transition},
+};
 
 use super::each_pair;
 

@@ -1,6 +1,9 @@
 //! Converts changes of membership and memberships between both libraries.
 
-use quorate::{ChangeStep, ConfChange, Membership, NodeId, Transition};
+use quorate::{
+    NodeId,
+    consensus::{ChangeStep, ConfChange, Membership, Transition},
+};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
 /// The members of the cluster, with their roles. All lists are in ascending order.

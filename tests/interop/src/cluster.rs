@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate::ConfChange;
+use quorate::consensus::ConfChange;
 use raft::eraftpb::MessageType;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;

@@ -1,7 +1,7 @@
 //! The common interface of both kinds of nodes for the tests.
 
 use bytes::Bytes;
-use quorate::ConfChange;
+use quorate::consensus::ConfChange;
 
 use crate::{Machine, Members, Packet};
 

@@ -2,9 +2,12 @@
 
 use bytes::{Bytes, BytesMut};
 use quorate::{
-    ConfChange, Config, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState, LogIndex,
-    MemStorage, NodeId, RawNode, ReadId, ReadOutcome, Snapshot, SnapshotStatus, StateRole, Storage,
-    StorageWriter, Term, discard_logger, wire,
+    NodeId,
+    consensus::{
+        ConfChange, Config, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState,
+        LogIndex, MemStorage, RawNode, ReadId, ReadOutcome, Snapshot, SnapshotStatus, StateRole, Storage,
+        StorageWriter, Term, discard_logger, wire,
+    },
 };
 
 use crate::{

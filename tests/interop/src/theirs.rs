@@ -4,7 +4,7 @@ use std::cell::RefMut;
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use quorate::ConfChange;
+use quorate::consensus::ConfChange;
 use raft::{
     Config, Error, RawNode, SnapshotStatus, StateRole,
     eraftpb::{self, ConfChangeSingle, ConfChangeV2, ConfState, Entry, EntryType, Message},

@@ -42,11 +42,14 @@ const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 23] = [
+const CHECKS: [Check; 26] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
     Check { name: "core_unit", target: &["-p", "quorate-consensus", "--lib"], module: None },
+    Check { name: "env_unit", target: &["-p", "quorate-env", "--all-features", "--lib"], module: None },
+    Check { name: "log_unit", target: &["-p", "quorate-log", "--lib"], module: None },
+    Check { name: "node_unit", target: &["-p", "quorate-node", "--all-features", "--lib"], module: None },
     Check { name: "unit", target: &["-p", "quorate", "--all-features", "--lib"], module: None },
     Check { name: "runtime", target: NODES, module: Some("runtime::") },
     Check { name: "typed", target: NODES, module: Some("typed::") },
@@ -150,7 +153,9 @@ impl Check {
             // Without debug information, a mutant builds in a third of the time.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
         if self.target.contains(&"simulate") {
-            for package in ["quorate", "quorate-simulator", "simulate"] {
+            for package in
+                ["quorate", "quorate-env", "quorate-log", "quorate-node", "quorate-simulator", "simulate"]
+            {
                 command.args(["--config", &format!("profile.dev.package.{package}.opt-level=1")]);
             }
         }

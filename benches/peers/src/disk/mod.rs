@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{DiskStorage, StorageWriter as _};
+use quorate::{consensus::StorageWriter as _, log::DiskStorage};
 use quorate_benches::disk::{self, RawFile, frame_bytes};
 use rand::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;

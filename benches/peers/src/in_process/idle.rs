@@ -10,7 +10,7 @@ use std::{
 };
 
 use clap::{Args, ValueEnum};
-use quorate::Options as NodeOptions;
+use quorate::node::Options as NodeOptions;
 use quorate_benches::in_process::Cluster;
 
 use super::openraft;

@@ -22,7 +22,7 @@ mod openraft;
 
 use std::{fmt, time::Duration};
 
-use quorate::Options as NodeOptions;
+use quorate::node::Options as NodeOptions;
 use quorate_benches::{in_process::Cluster, load::Load};
 
 pub use self::idle::IdleNodes;

@@ -9,8 +9,9 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Client, GroupId, TcpOptions,
+    Client, GroupId,
     internals::{Load, RawClient},
+    transport::tcp::TcpOptions,
 };
 
 use crate::cluster::{Command, Store, VALUE_BYTES};

@@ -17,7 +17,7 @@ fn damage_command(directory: &std::path::Path) {
     let start = file.metadata().unwrap().len() / 8;
     let found = (start..start + 4096).step_by(16).any(|offset| {
         flip(offset);
-        let log = quorate::storage::inspect(&directory.join("log")).unwrap().log.unwrap();
+        let log = quorate::log::inspect(&directory.join("log")).unwrap().log.unwrap();
         let is_hit = log.groups[1].damaged.iter().any(|entries| entries.first > 1);
         if !is_hit {
             flip(offset);

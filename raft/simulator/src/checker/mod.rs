@@ -1,6 +1,6 @@
 //! Checks the invariants of Raft (§5, Figure 3) after every call to the core of every node.
 //!
-//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::RawNode), so it does not depend on how the node is
+//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::consensus::RawNode), so it does not depend on how the node is
 //! driven. It keeps no copy of any log. Each term continues the log after one entry of an earlier term, so all logs are
 //! paths in one tree, and the last entry of a log identifies the others.
 
@@ -12,7 +12,10 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, NodeId, Term};
+use quorate::{
+    NodeId,
+    consensus::{Entry, EntryId, Envelope, HardState, LogIndex, Membership, Message, Term},
+};
 
 pub(crate) use self::observer::{Checker, Observer};
 use crate::violation::{BrokenGuarantee, ensure};

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::{EntryId, Envelope, GroupId, LogIndex, Message, NodeId, RawNode, Ready, StateRole, Term};
+use quorate::{
+    GroupId, NodeId,
+    consensus::{EntryId, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
+};
 use quorate_consensus::tracer::{Call, Tracer};
 
 use super::{Checked, Group, STATE_MACHINE_SAFETY, View};

@@ -2,7 +2,7 @@
 
 use std::{any::Any, fmt, io};
 
-use quorate::{Entries, LogIndex, Snapshot, Storage, StorageError};
+use quorate::consensus::{Entries, LogIndex, Snapshot, Storage, StorageError};
 
 use super::subject::entry;
 

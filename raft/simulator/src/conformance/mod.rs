@@ -1,9 +1,9 @@
-//! Checks whether your own storage fulfills the contracts of [`Storage`](quorate::Storage) and [`StorageWriter`].
+//! Checks whether your own storage fulfills the contracts of [`Storage`](quorate::consensus::Storage) and [`StorageWriter`].
 //!
 //! It takes one line in a test. For a storage that keeps nothing when it is dropped:
 //!
 //! ```
-//! # use quorate::MemStorage;
+//! # use quorate::consensus::MemStorage;
 //! quorate_simulator::conformance::check(MemStorage::with_membership).unwrap();
 //! ```
 //!
@@ -12,7 +12,7 @@
 //!
 //! ```
 //! # use std::collections::HashMap;
-//! # use quorate::MemStorage;
+//! # use quorate::consensus::MemStorage;
 //! # let mut disks = HashMap::new();
 //! # let mut open = |place: &str, initial_members| {
 //! #     disks.entry(place.to_owned()).or_insert_with(|| MemStorage::with_membership(initial_members)).clone()
@@ -42,7 +42,7 @@ use std::{
 };
 
 use comparison::{Difference, Finding};
-use quorate::{Membership, StorageWriter};
+use quorate::consensus::{Membership, StorageWriter};
 use subject::Subject;
 
 /// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with these

@@ -1,6 +1,6 @@
 //! The rules of the contract for reading.
 
-use quorate::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
+use quorate::consensus::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

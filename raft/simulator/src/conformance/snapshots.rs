@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _};
 
-use quorate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
+use quorate::consensus::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

@@ -1,9 +1,11 @@
 //! The storage under test, and the data that is written to it.
 
 use quorate::{
-    Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
-    Membership, NodeId, Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term,
-    consensus::MajorityConfig,
+    NodeId,
+    consensus::{
+        Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
+        MajorityConfig, Membership, Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term,
+    },
 };
 
 use super::comparison::Finding;

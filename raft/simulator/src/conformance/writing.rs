@@ -1,6 +1,6 @@
 //! The rules of the contract for writing.
 
-use quorate::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
+use quorate::consensus::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

@@ -5,8 +5,8 @@ use std::io;
 /// The error "too many open files". The number is the same on all Unix systems.
 const EMFILE: i32 = 24;
 
-/// The operations of a file system: the methods of [`FileSystem`](quorate::storage::FileSystem) and
-/// [`File`](quorate::storage::File).
+/// The operations of a file system: the methods of [`FileSystem`](quorate::log::FileSystem) and
+/// [`File`](quorate::log::File).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Operation {
     /// Creating directories.

@@ -1,6 +1,6 @@
 //! An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption.
 //!
-//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::storage::FileSystem), and guarantees exactly what this
+//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem), and guarantees exactly what this
 //! trait promises, and no more. For each file, it keeps the **durable** bytes and all versions of each page (4 KiB)
 //! since the last sync. For each directory, it keeps the durable names and everything that was created, renamed and
 //! removed since the last sync. After a power failure, a page that was not synced may have its old contents, any of its
@@ -28,7 +28,7 @@
 //!
 //! ```
 //! use std::{io, path::Path};
-//! use quorate::storage::{FileSystem, OpenMode};
+//! use quorate::log::{FileSystem, OpenMode};
 //! use quorate_simulator::disk::{Fault, SimulatedFileSystem};
 //!
 //! /// Writes a new file beside the old one and puts it in its place.

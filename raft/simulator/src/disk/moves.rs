@@ -96,7 +96,7 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
-    use quorate::storage::{FileSystem as _, OpenMode};
+    use quorate::log::{FileSystem as _, OpenMode};
 
     use super::{super::SimulatedFileSystem, *};
 

@@ -13,7 +13,7 @@ use super::{
     machine::{Machine, normal, not_found},
     names::{FileId, Target},
 };
-use quorate::storage::{File, FileSystem, OpenMode};
+use quorate::log::{File, FileSystem, OpenMode};
 
 /// Executes an operation that either happens completely or fails.
 fn perform<T>(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use quorate::storage::{File, FileSystem, OpenMode};
+use quorate::log::{File, FileSystem, OpenMode};
 
 const LOG: &str = "/data/log";
 

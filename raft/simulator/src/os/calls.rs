@@ -3,9 +3,10 @@
 use std::{any::Any, io, sync::Arc, time::Duration};
 
 use quorate::{
-    GroupId, RawNode,
+    GroupId,
+    consensus::RawNode,
     internals::env::{Env, Local, Network},
-    storage::FileSystem,
+    log::FileSystem,
 };
 
 use super::{

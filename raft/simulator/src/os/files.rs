@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::storage::{File, FileSystem, OpenMode};
+use quorate::log::{File, FileSystem, OpenMode};
 
 use super::{
     kernel::{self, Kernel, nanos},

@@ -4,7 +4,7 @@
 use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate::{GroupId, RawNode};
+use quorate::{GroupId, consensus::RawNode};
 
 use super::{
     Link,

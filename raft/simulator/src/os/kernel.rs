@@ -88,7 +88,7 @@ pub(super) struct ProcessState {
 }
 
 /// Is called for each node that a process starts.
-pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::RawNode)>;
+pub(super) type Observer = std::rc::Rc<dyn Fn(quorate::GroupId, &mut quorate::consensus::RawNode)>;
 
 /// Creates the state for a simulation on this real thread, with the first thread running.
 pub(super) fn boot(config: Config) {

@@ -41,7 +41,7 @@ pub enum Fault {
     /// Its packets to one other machine are lost.
     Cut(u64),
     /// A firewall resets its connections to one server or to all, and refuses new ones. So both sides falsely report
-    /// each other as [down](quorate::RawNode::report_down).
+    /// each other as [down](quorate::consensus::RawNode::report_down).
     Firewall(Option<u64>),
     /// Its links are slow.
     SlowLinks,

@@ -61,7 +61,7 @@ pub struct Plan {
     /// The time after the fault phase in which the cluster must recover.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
-    /// Each machine runs a [`Node`](quorate::Node) instead of a [`Server`](quorate::Server), with a transport that loses,
+    /// Each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server), with a transport that loses,
     /// repeats and reorders messages. A user's workload runs on servers in any case.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bare_nodes: bool,

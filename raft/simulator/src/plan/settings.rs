@@ -6,7 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::serde_micros;
 use quorate::{
-    Config, ConfigOverrides, LogIndex, NodeId, internals::Overrides, runtime::Options, storage::DiskOptions,
+    NodeId,
+    consensus::{Config, ConfigOverrides, LogIndex},
+    internals::Overrides,
+    log::DiskOptions,
+    node::Options,
 };
 
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Action, Fault, NetworkConditions, Plan, Planned};
-use quorate::{ConfigError, NodeId, runtime::OptionsError, storage::DiskOptions};
+use quorate::{NodeId, consensus::ConfigError, log::DiskOptions, node::OptionsError};
 
 /// The maximum of all durations in a plan. So their sums cannot overflow a [`Duration`].
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);

@@ -6,7 +6,7 @@ use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
     client::{ClientBuilder, GroupLeadership},
-    runtime::{NodeStatus, StopReason},
+    node::{NodeStatus, StopReason},
     server::ServerError,
     transport::tcp::{Role, Secret},
     typed::{CallError, OnDisk, State},

@@ -7,10 +7,12 @@ use std::{collections::BTreeMap, io::Read, sync::Arc, time::Duration};
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate::{
-    Consistency, DiskLog, DiskOptions, Envelope, GroupId, Handle, Inbox as _, LogIndex, Membership, Node,
-    NodeId, Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, Transport,
-    runtime::{StopReason, Ticket},
-    typed, wire,
+    Consistency, GroupId, NodeId,
+    consensus::{Envelope, LogIndex, Membership, SnapshotWriter, StateRole, wire},
+    log::{DiskLog, DiskOptions},
+    node::{Handle, Node, Outcome, RestoreError, StateMachine, StopReason, Ticket},
+    transport::{Inbox as _, Transport},
+    typed,
 };
 
 use super::{

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use quorate::{
-    storage::{File, OpenMode},
+    log::{File, OpenMode},
     typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile},
 };
 use serde::{Deserialize, Serialize};

@@ -10,9 +10,9 @@ use std::{
 use crate::{os, servers::api::Placement, violation::ensure};
 use parking_lot::Mutex;
 use quorate::{
-    FencingToken, GroupId, NodeId, SessionUsage, StateError,
+    FencingToken, GroupId, NodeId,
     admin::{AdminError, Comparison},
-    runtime::{Failure, StopReason},
+    node::{Failure, SessionUsage, StateError, StopReason},
     server::ServerError,
 };
 

@@ -4,9 +4,9 @@ use std::{path::Path, time::Duration};
 
 use quorate::{
     Server,
+    log::{FileSystem as _, OpenMode},
     recovery::RecoveryPlan,
     server::ServerError,
-    storage::{FileSystem as _, OpenMode},
 };
 
 use super::{

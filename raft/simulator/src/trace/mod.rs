@@ -11,7 +11,10 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 pub use html::html;
 pub use record::{Fate, Record, What};
 
-use quorate::{Envelope, GroupId, LogIndex, NodeId};
+use quorate::{
+    GroupId, NodeId,
+    consensus::{Envelope, LogIndex},
+};
 
 /// What has happened, in order.
 #[derive(Debug, Default)]

@@ -2,7 +2,10 @@
 
 use std::{fmt, time::Duration};
 
-use quorate::{LogIndex, NodeId, StateRole, Term};
+use quorate::{
+    NodeId,
+    consensus::{LogIndex, StateRole, Term},
+};
 
 /// One thing that has happened.
 #[derive(Clone, Debug)]

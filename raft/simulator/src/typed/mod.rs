@@ -70,7 +70,7 @@ use std::time::Duration;
 
 use quorate::{
     FencingToken, NodeId,
-    runtime::Consistency,
+    node::Consistency,
     typed::{CallError, State},
 };
 

@@ -7,7 +7,7 @@
 
 use std::{cell::RefCell, io};
 
-use quorate::{
+use quorate::consensus::{
     ConfChange, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage, Membership, Proposal,
     RaftState, Ready, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter, Storage,
     StorageError, StorageWriter, Term,

@@ -8,7 +8,10 @@ use std::{cell::RefCell, collections::HashMap, sync::Arc};
 
 use buggy_storages::{Flaw, Flawed};
 use quorate::{
-    DiskLog, DiskOptions, GroupId, MemStorage, Membership, NodeId, StorageWriter as _, internals::Overrides,
+    GroupId, NodeId,
+    consensus::{MemStorage, Membership, StorageWriter as _},
+    internals::Overrides,
+    log::{DiskLog, DiskOptions},
 };
 use quorate_simulator::{
     conformance::{Broken, check, check_durable},

@@ -1,6 +1,6 @@
 //! Simulates a power failure at every operation, with many different losses of unsynced data.
 
-use quorate::{Entry, EntryId, HardState, LogIndex, Term};
+use quorate::consensus::{Entry, EntryId, HardState, LogIndex, Term};
 use quorate_simulator::disk::{Fault, SimulatedFileSystem, Unsynced};
 
 use crate::{

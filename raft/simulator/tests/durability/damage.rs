@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
-use quorate::storage::{FileSystem as _, OpenError};
+use quorate::log::{FileSystem as _, OpenError};
 use quorate_simulator::disk::SimulatedFileSystem;
 
 use crate::{

@@ -11,8 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, DiskLog, DiskOptions, GroupId, Handle, LogIndex, MemNetwork, Membership, Node, NodeId, Options,
-    Outcome, RestoreError, SnapshotWriter, StateMachine, StateRole, runtime::RefusalReason,
+    GroupId, NodeId,
+    consensus::{Config, LogIndex, Membership, SnapshotWriter, StateRole},
+    log::{DiskLog, DiskOptions},
+    node::{Handle, Node, Options, Outcome, RefusalReason, RestoreError, StateMachine},
+    transport::MemNetwork,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
@@ -203,7 +206,7 @@ fn follower_whose_disk_is_full_holds_nobody_up_and_catches_up_when_there_is_room
         cluster.assert_writes();
     }
     let applied = |cluster: &Cluster| {
-        cluster.handle(follower).query_at((), quorate::runtime::Consistency::Local).wait(PATIENCE).unwrap()
+        cluster.handle(follower).query_at((), quorate::node::Consistency::Local).wait(PATIENCE).unwrap()
     };
     let behind = applied(&cluster).applied().unwrap();
     assert!(behind < cluster.count, "a full disk has taken {behind} entries of {}", cluster.count);

@@ -4,8 +4,12 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate::{
-    DiskStorage, Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot,
-    Storage as _, StorageError, StorageWriter as _,
+    NodeId,
+    consensus::{
+        Entries, Entry, EntryId, HardState, LogIndex, Membership, Ready, Snapshot, Storage as _,
+        StorageError, StorageWriter as _,
+    },
+    log::DiskStorage,
 };
 
 /// The complete contents of a log.

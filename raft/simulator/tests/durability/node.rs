@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use quorate::{
-    DiskLog, DiskOptions, DiskStorage, GroupId, HardState, NodeId, Snapshot, SnapshotWriter, StorageError,
-    StorageWriter as _, internals::Overrides, storage::OpenError,
+    GroupId, NodeId,
+    consensus::{HardState, Snapshot, SnapshotWriter, StorageError, StorageWriter as _},
+    internals::Overrides,
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};

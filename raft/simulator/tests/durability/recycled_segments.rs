@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use quorate::{
-    Entry, EntryId, HardState, LogIndex, NodeId, Snapshot, Term,
+    NodeId,
+    consensus::{Entry, EntryId, HardState, LogIndex, Snapshot, Term},
     internals::inspect_in,
-    storage::{FileSystem as _, OpenMode, SegmentCondition},
+    log::{FileSystem as _, OpenMode, SegmentCondition},
 };
 use quorate_simulator::disk::{Fault, SimulatedFileSystem};
 

@@ -1,6 +1,10 @@
 //! The log of a server on a simulated disk, with a model for each group.
 
-use quorate::{DiskLog, DiskStorage, GroupId, NodeId, StorageWriter as _, storage::OpenError};
+use quorate::{
+    GroupId, NodeId,
+    consensus::StorageWriter as _,
+    log::{DiskLog, DiskStorage, OpenError},
+};
 use quorate_simulator::disk::SimulatedFileSystem;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;

@@ -1,6 +1,9 @@
 //! Creates the actions on a log from a seed. They only do what a correct node does.
 
-use quorate::{Entry, EntryId, HardState, LogIndex, MajorityConfig, Membership, NodeId, Snapshot};
+use quorate::{
+    NodeId,
+    consensus::{Entry, EntryId, HardState, LogIndex, MajorityConfig, Membership, Snapshot},
+};
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 

@@ -1,7 +1,10 @@
 //! Failed writes: what a node may send after them, and what it may find later.
 
 use harness::run_after;
-use quorate::{Entries, EntryId, LogIndex, Message, runtime::StopReason};
+use quorate::{
+    consensus::{Entries, EntryId, LogIndex, Message},
+    node::StopReason,
+};
 use quorate_simulator::disk::{Fault, Operation, Unsynced};
 
 use crate::whole_node::{WholeNode, append};

@@ -7,8 +7,10 @@ use std::{
 };
 
 use quorate::{
-    DiskLog, DiskOptions, DiskStorage, Entries, Entry, EntryId, GroupId, LogIndex, Membership, NodeId, Ready,
-    Snapshot, Storage, StorageWriter, internals::Overrides, storage::OpenError,
+    GroupId, NodeId,
+    consensus::{Entries, Entry, EntryId, LogIndex, Membership, Ready, Snapshot, Storage, StorageWriter},
+    internals::Overrides,
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
 };
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;

@@ -2,8 +2,11 @@
 
 use harness::{Cluster, add_voter, kind, remove};
 use quorate::{
-    ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex, Message, NodeId, Proposal,
-    StateRole,
+    NodeId,
+    consensus::{
+        ConfChange, ConfChangeError, Config, Entries, EntryId, EntryKind, LogIndex, Message, Proposal,
+        StateRole,
+    },
 };
 use quorate_simulator::disk::Unsynced;
 

@@ -3,9 +3,12 @@
 use bytes::Bytes;
 use harness::{log_of, run_after};
 use quorate::{
-    EntryId, HardState, LogIndex, MemStorage, Membership, NodeId, Snapshot, Storage as _, StorageWriter as _,
-    Term,
-    runtime::{StartError, StopReason},
+    NodeId,
+    consensus::{
+        EntryId, HardState, LogIndex, MemStorage, Membership, Snapshot, Storage as _, StorageWriter as _,
+        Term,
+    },
+    node::{StartError, StopReason},
 };
 use quorate_simulator::disk::{Fault, Operation, Unsynced};
 

@@ -8,11 +8,15 @@ use std::{
 use bytes::Bytes;
 use harness::envelope;
 use quorate::{
-    Config, DiskLog, DiskOptions, Entries, EntryId, Envelope, GroupId, Inbox as _, LogIndex, Membership,
-    Message, Node, NodeId, Options, RestoreError, Snapshot, SnapshotWriter, StateMachine, StorageWriter,
-    Transport,
+    GroupId, NodeId,
+    consensus::{
+        Config, Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, SnapshotWriter,
+        StorageWriter,
+    },
     internals::Overrides,
-    runtime::{NodeStatus, StartError, StopReason},
+    log::{DiskLog, DiskOptions},
+    node::{Node, NodeStatus, Options, RestoreError, StartError, StateMachine, StopReason},
+    transport::{Inbox as _, Transport},
 };
 use quorate_simulator::{
     disk::{SimulatedFileSystem, Unsynced},

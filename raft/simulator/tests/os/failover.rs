@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::{Server, StateRole, client::Client};
+use quorate::{Server, client::Client, consensus::StateRole};
 use quorate_simulator::os::{self, Config, Os, Process, sleep};
 
 use crate::{

@@ -11,10 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, Replicated, Server, ServerBuilder, TcpOptions,
+    GroupId, Replicated, Server, ServerBuilder,
     client::Client,
     internals::{Load, RawClient, Verdict},
     logging::discard,
+    transport::tcp::TcpOptions,
 };
 use quorate_simulator::os::{self, Config, Link, sleep};
 use serde::{Deserialize, Serialize};

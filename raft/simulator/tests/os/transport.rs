@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use quorate::{
-    Entries, Entry, EntryId, Envelope, GroupId, Inbox, LogIndex, Message, NodeId, SnapshotStatus, TcpOptions,
-    TcpTransport, Term, Transport as _,
+    GroupId, NodeId,
+    consensus::{Entries, Entry, EntryId, Envelope, LogIndex, Message, SnapshotStatus, Term},
     internals::env::channel::{Sender, unbounded},
     logging,
-    transport::tcp::Identity,
+    transport::{
+        Inbox, Transport as _,
+        tcp::{Identity, TcpOptions, TcpTransport},
+    },
 };
 use quorate_simulator::os::{self, Config, Link, Os, sleep};
 
@@ -25,8 +28,8 @@ impl Inbox for Arrivals {
     fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
 }
 
-fn bind(node: u8) -> TcpTransport {
-    let mut options = TcpOptions { insecure: true, ..TcpOptions::default() };
+fn bind(node: u8, timeout: Duration) -> TcpTransport {
+    let mut options = TcpOptions { insecure: true, timeout, ..TcpOptions::default() };
     options.overrides.incarnations_in_memory = true;
     let identity = Identity { cluster: 7, node: NodeId(node.into()), incarnation: 1 };
     TcpTransport::bind(ADDRESSES[usize::from(node) - 1], identity, options, logging::discard()).unwrap()
@@ -41,12 +44,13 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
     let run = |os: Os| {
         os.set_default_link(Link { bytes_per_second: 100_000_000 / 8, ..Link::default() });
         let processes = [1, 2].map(|node| (node, machine(&os, node).start_process("transport")));
-        let [one, two] =
-            processes.clone().map(|(node, it)| it.spawn("bind", move || bind(node)).join().unwrap());
+        let [one, two] = processes
+            .clone()
+            .map(|(node, it)| it.spawn("bind", move || bind(node, 3 * SECOND)).join().unwrap());
         let [(entries, appended), (others, arrived)] = [unbounded(), unbounded()];
         two.attach_group(GroupId(1), NodeId(2), Arrivals(entries));
         two.attach_group(GroupId(2), NodeId(2), Arrivals(others));
-        let clock = os.clone();
+
         let send = move || {
             one.set_peer(NodeId(2), ADDRESSES[1]);
             sleep(SECOND / 10);
@@ -59,9 +63,9 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
                 [heartbeat, Message::PreVoteRequest { last: EntryId::ZERO, priority: 0, committed: None }]
                     .map(|message| {
                         sleep(SECOND / 50);
-                        let sent = clock.now();
+                        let sent = os.now();
                         one.sender_of(GroupId(2)).send(&mut vec![envelope(message)]);
-                        arrived.recv().map(|_| clock.now().saturating_sub(sent)).unwrap()
+                        arrived.recv().map(|_| os.now().saturating_sub(sent)).unwrap()
                     });
             assert_eq!(appended.iter().take(16).count(), 16);
             delays
@@ -73,4 +77,29 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
     // One append needs 84 ms, and the buffer of the socket 21 ms.
     let delays = os::run(Config::new(1), run).result.unwrap();
     assert!(delays.iter().all(|delay| *delay < Duration::from_millis(110)), "{delays:?}");
+}
+
+#[test]
+fn a_large_message_crosses_a_slow_link_to_a_node_with_a_longer_timeout() {
+    let run = |os: Os| {
+        os.set_default_link(Link { bytes_per_second: 200_000, buffer_bytes: 16 << 10, ..Link::default() });
+        let [one, two] = [1, 2].map(|node| machine(&os, node).start_process("transport"));
+        let (receiver, (arrivals, arrived)) =
+            (two.spawn("bind", || bind(2, 10 * SECOND)).join().unwrap(), unbounded());
+        receiver.attach(Arrivals(arrivals));
+        let send = move || {
+            let sender = bind(1, SECOND);
+            sender.set_peer(NodeId(2), ADDRESSES[1]);
+            sleep(SECOND / 10);
+            let entries =
+                Entries::try_from(vec![Entry::command(EntryId::new(1, 1), vec![7; 1 << 20])]).unwrap();
+            let append = Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(0) };
+            sender.sender().send(&mut vec![envelope(append)]);
+            arrived.recv_timeout(6 * SECOND).is_ok()
+        };
+        let has_arrived = one.spawn("send", send).join().unwrap();
+        [one, two].iter().for_each(os::Process::kill);
+        has_arrived
+    };
+    assert_eq!(os::run(Config::new(1), run).result, Ok(true));
 }

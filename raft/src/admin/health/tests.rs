@@ -14,7 +14,12 @@ fn quorum(group: &str, voters: &[u64], impaired: &[u64]) -> Quorum {
 /// Returns the statuses of a healthy cluster in which the first servers vote.
 fn cluster(servers: u64, voters: u64) -> Vec<ServerStatus> {
     let all = || (1..=servers).map(NodeId);
-    let members: Vec<_> = all().map(|id| MemberStatus { id, ..MemberStatus::default() }).collect();
+    let member = |id| {
+        let mut member = MemberStatus::default();
+        member.id = id;
+        member
+    };
+    let members: Vec<_> = all().map(member).collect();
     let server = |id| ServerStatus {
         id,
         main: ReplicaStatus { leader: Some(NodeId(1)), members: members.clone(), ..ReplicaStatus::default() },

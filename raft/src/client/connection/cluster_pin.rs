@@ -15,10 +15,8 @@ use std::{
 
 use crate::{
     env::sync::Mutex,
-    transport::{
-        TcpOptions,
-        tcp::{ConnectError, ServerConnection, connect_to_server},
-    },
+    node::internals::{ConnectError, ServerConnection, connect_to_server},
+    transport::tcp::TcpOptions,
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.

@@ -8,12 +8,14 @@ use std::{
 use bytes::{Buf, Bytes};
 
 use crate::{
-    protocol::{self, Request, Response},
-    runtime::RefusalReason,
-    transport::tcp::{
-        ServerConnection, Socket,
-        frame::{FrameReader, Kind},
+    node::{
+        RefusalReason,
+        internals::{
+            ServerConnection, Socket,
+            frame::{FrameReader, Kind},
+        },
     },
+    protocol::{self, Request, Response},
 };
 
 /// Data that a server sends in chunks. Dropping this cancels the download.

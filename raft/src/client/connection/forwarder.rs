@@ -13,8 +13,8 @@ use super::{
 use crate::{
     env::sync::Mutex,
     group::GroupId,
+    node::{Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{GroupRequest, PeerRequest, Response},
-    runtime::{Completion, Outcome, RefusalReason, Ticket},
     typed::CallError,
 };
 

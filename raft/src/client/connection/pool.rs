@@ -25,13 +25,13 @@ use crate::{
         sync::{Mutex, MutexGuard},
         thread,
     },
-    protocol::{Request, Response},
-    runtime::{Completion, Outcome, RefusalReason, Ticket},
-    task::timeout,
-    transport::{
-        TcpOptions,
-        tcp::{ConnectError, Role, ServerConnection, Socket},
+    node::{
+        Outcome, RefusalReason, Ticket,
+        internals::{Completion, ConnectError, ServerConnection, Socket},
     },
+    protocol::{Request, Response},
+    task::timeout,
+    transport::tcp::{Role, TcpOptions},
     typed::CallError,
 };
 

@@ -33,8 +33,8 @@ use super::{
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
+    node::{Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{GroupRequest, Read, Request, Response, Routing},
-    runtime::{Completion, Outcome, RefusalReason, Ticket},
     task::wake_after,
     typed::CallError,
 };

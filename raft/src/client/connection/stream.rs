@@ -20,13 +20,15 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
-    runtime::{Consistency, RefusalReason},
-    task::wake_after,
-    transport::tcp::{
-        ReadHalf, ServerConnection, Socket, WriteHalf,
-        frame::{self, FrameReader, Kind},
+    node::{
+        Consistency, RefusalReason,
+        internals::{
+            ReadHalf, ServerConnection, Socket, WriteHalf,
+            frame::{self, FrameReader, Kind},
+        },
     },
+    protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
+    task::wake_after,
     typed::CallError,
 };
 

@@ -15,8 +15,8 @@ use crate::{
     env::Instant,
     group::{GroupId, server_of},
     metadata::{GroupChange, GroupReply, Member, MetadataCommand},
+    node::{Outcome, RefusalReason},
     protocol::{PeerRequest, Response},
-    runtime::{Outcome, RefusalReason},
     task::block_on,
 };
 

@@ -22,8 +22,8 @@ use crate::{
     consensus::NodeId,
     env::Instant,
     metadata::{MetadataCommand, MetadataReply, Placement},
+    node::RefusalReason,
     protocol::{AdminCommand, Response},
-    runtime::RefusalReason,
 };
 
 /// The timeout of an operation. It is long, because a new replica may have to receive a large state.

@@ -18,9 +18,9 @@ use crate::{
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
+    node::{Export, Outcome},
     protocol::{AdminCommand, AdminRequest, Response},
     replica::Replica,
-    runtime::{Export, Outcome},
     task::{block_on, timeout},
 };
 

@@ -16,7 +16,7 @@ use crate::{
         ClusterMetadata, Member, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand,
         MetadataReply,
     },
-    runtime::StopReason,
+    node::StopReason,
     task::block_on,
 };
 

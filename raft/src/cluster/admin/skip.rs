@@ -11,8 +11,8 @@ use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
     metadata::{GroupChange, MetadataCommand, Placement, Skip},
+    node::{FailureCause, Method},
     protocol::{PeerRequest, Response},
-    runtime::{FailureCause, Method},
     task::{block_on, join_all},
 };
 

@@ -13,8 +13,8 @@ use crate::{
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
+    node::Outcome,
     replica::Replica,
-    runtime::Outcome,
     task::{any, sleep, timeout},
     util::backoff::Backoff,
 };

@@ -42,7 +42,7 @@ use crate::{
     env::{Instant, thread},
     group::GroupId,
     health::{Conditions, Kind, raise},
-    runtime::{Completion, StopReason, Ticket},
+    node::{StopReason, Ticket, internals::Completion},
     task::{BoxFuture, block_on_timeout, join_all, until},
     util::backoff::Backoff,
 };

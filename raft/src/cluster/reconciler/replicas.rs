@@ -12,8 +12,8 @@ use crate::{
     group::{GroupId, server_of},
     health::{Kind, raise},
     metadata::{GroupChange, MetadataCommand},
+    node::{FailureCause, Method},
     protocol::AdminRequest,
-    runtime::{FailureCause, Method},
     task::timeout,
     util::backoff::Backoff,
 };

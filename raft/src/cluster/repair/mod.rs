@@ -20,11 +20,11 @@ use crate::{
     env::Instant,
     group::GroupId,
     health::Kind,
+    log::DiskLog,
     protocol::{Batch, GroupRequest},
     repair::{Progress, Repairer, Scrubber},
     replica::Replica,
     sessions::SessionCommand,
-    storage::DiskLog,
     task::{block_on, timeout},
 };
 

@@ -11,14 +11,13 @@ use std::{
 use crate::{
     client::{Connection, ConnectionPool, value_in},
     cluster::{PROBE_TIMEOUT, state_copy},
-    consensus::{Entry, Membership, NodeId},
+    consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
+    node::Export,
     protocol::{LogSummaries, PeerRequest, Response},
     repair::{Peers, Summaries},
     replica::ServerContext,
-    runtime::Export,
     task::{block_on, join_all},
-    wire,
 };
 
 /// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.

@@ -7,14 +7,13 @@ use std::{
 
 use crate::{
     cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
-    consensus::{LogIndex, Snapshot, Storage as _, StorageError},
+    consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
+    log::DiskLog,
+    node::{Consistency, Export, Outcome, internals::is_checkpoint_marker},
     protocol::{ReplicaSummary, Response},
     replica::{Replica, ServerContext},
-    runtime::{Consistency, Export, Outcome, is_checkpoint_marker},
-    storage::DiskLog,
     task::{block_on, timeout},
-    wire,
 };
 
 /// The size of the entries in one response, in bytes, unless the first one is larger.

@@ -16,7 +16,7 @@ use crate::{
     metadata::{Admission, InitialMember, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
     task::block_on,
-    transport::TcpTransport,
+    transport::tcp::TcpTransport,
     util::{backoff::Backoff, list},
 };
 

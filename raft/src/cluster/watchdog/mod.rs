@@ -24,10 +24,10 @@ use crate::{
     env::{File, FileSystem, Instant, OpenMode},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind, event},
+    log::internals::Room,
     metadata::MemberState,
+    node::{NodeStatus, internals::Call},
     replica::{GroupConfig, Replica},
-    runtime::{Call, NodeStatus},
-    storage::Room,
     util::resource_errors::is_shortage,
 };
 

@@ -9,7 +9,7 @@ use crate::{
     consensus::{NodeId, StorageError},
     error::ServerError,
     group::GroupId,
-    storage::OpenError,
+    log::OpenError,
 };
 
 /// Why a backup cannot be taken, read or restored, or why a cluster cannot be recovered. Each message says what to do.

@@ -6,9 +6,9 @@ use super::*;
 use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
     data_dir::example,
+    log::LocalFileSystem,
+    node::internals::Timestamp,
     sessions::{SessionId, stamp},
-    state_machine::Timestamp,
-    storage::LocalFileSystem,
 };
 
 const GROUP: GroupId = GroupId(2);

@@ -16,13 +16,15 @@ use crate::{
     },
     group::GroupId,
     health::Conditions,
+    log::{
+        DiskLog, DiskOptions, DiskReader, DiskStorage, OpenError,
+        internals::{LogSummary, OnDamage},
+    },
     logging,
+    node::Export,
+    observed::Observed,
     overrides::Overrides,
     protocol::ReplicaSummary,
-    runtime::Export,
-    storage::{
-        DiskLog, DiskOptions, DiskReader, DiskStorage, LogSummary, OnDamage, OpenError, tests::Observed,
-    },
 };
 
 const MAIN: GroupId = GroupId::DEFAULT;

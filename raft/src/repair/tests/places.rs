@@ -47,7 +47,7 @@ pub(super) fn check_heals(mut own: Server, intact: &Server, peer: &Server, place
     let progress = own.repairer.round(&own.log, &[MAIN, OTHER], &others([peer]));
     assert_eq!(progress, [(MAIN, Progress::Repaired), (OTHER, Progress::Repaired)], "{place}");
     append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(136, 9)], 130);
-    let report = crate::storage::inspect(own.directory.path()).unwrap();
+    let report = crate::log::inspect(own.directory.path()).unwrap();
     assert!(!report.is_damaged(), "{place}: {:?}", report.damage);
     let again = Server::open(&own.image());
     assert_eq!(again.log.damaged_groups().unwrap(), [], "{place}");
@@ -177,11 +177,11 @@ fn with_torn_copy(log: &DiskLog) -> Image {
     let newest_copy = |image: &Image| {
         segments(image).filter(|(_, bytes)| last_position(bytes, "<2@1>").is_some()).last().unwrap().0.clone()
     };
-    let before = newest_copy(&Image::of(log.directory()));
+    let before = newest_copy(&Image::of(log.end().unwrap().0.parent().unwrap()));
     let mut busy = log.group(OTHER, NodeId(1), members()).unwrap();
     for index in (busy.reader().summary().last + 1..5_000).step_by(60) {
         append(&mut busy, (index..index + 60).map(|index| (index, 5)), index);
-        let image = Image::of(log.directory());
+        let image = Image::of(log.end().unwrap().0.parent().unwrap());
         if newest_copy(&image) != before {
             return image.damaged("2@1");
         }

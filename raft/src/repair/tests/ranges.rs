@@ -74,7 +74,7 @@ fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
             append(&mut storage, (last + 1..=last + count).map(|index| (index, number)), 0);
             last += count;
         }
-        (Image::of(directory.path()), log.end().1)
+        (Image::of(directory.path()), log.end().unwrap().1)
     };
     (1..=writes).map(&mut write).collect()
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     consensus::{LogIndex, Term},
-    state_machine::Timestamp,
+    node::internals::Timestamp,
 };
 
 /// A minimal executor.

@@ -10,10 +10,9 @@ use serde::Deserialize;
 use super::*;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Term},
+    node::internals::{Machine as _, Timestamp},
     replica::test_support::{Host, ReplicaMachine},
-    runtime::applier::{Applier, ApplyJob},
     sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},
-    state_machine::Timestamp,
     typed,
 };
 
@@ -119,15 +118,17 @@ fn run<const BATCHES: bool>(
     commit: Committed,
     log: &[Entry],
     on_commit: impl Fn(&Committed, u32) + Send + Sync + 'static,
-) -> Result<Applier<ReplicaMachine>, String> {
-    let (machine, applied) = recovered::<BATCHES>(host, commit, Arc::new(on_commit));
-    let mut applier = Applier::new(machine, applied);
+) -> Result<ReplicaMachine, String> {
+    let (mut machine, applied) = recovered::<BATCHES>(host, commit, Arc::new(on_commit));
     for batch in log[usize::try_from(applied.index.0).unwrap()..].chunks(3) {
-        let job = ApplyJob::Apply { entries: vec![batch.to_vec().try_into().unwrap()], waiters: Vec::new() };
-        applier.run_all([job]).map_err(|reason| reason.to_string())?;
+        batch
+            .iter()
+            .try_for_each(|entry| machine.apply(entry).map(drop))
+            .map_err(|reason| reason.to_string())?;
+        machine.end_batch().map_err(|error| error.to_string())?;
     }
-    applier.run_all([ApplyJob::Sync]).unwrap();
-    Ok(applier)
+    machine.sync().unwrap();
+    Ok(machine)
 }
 
 /// Returns a log with these commands. Two milliseconds pass before every second one.
@@ -176,16 +177,12 @@ fn continues_from_each_commit<const BATCHES: bool>() {
     let seen = Arc::clone(&commits);
     let on_commit = move |commit: &Committed, key| seen.lock().push((commit.clone(), key));
     let whole = run::<BATCHES>(&host, Committed::default(), &log, on_commit).unwrap();
-    let (tables, everything) =
-        (whole.state_machine().view::<Tables>(), whole.state_machine().snapshot_bytes());
+    let (tables, everything) = (whole.view::<Tables>(), whole.snapshot_bytes());
     assert_eq!(tables.clock, Duration::from_millis(160), "no rollback has undone the time");
     assert!(commits.lock().iter().filter(|(_, key)| *key == 0).count() > 1, "the journal has begun again");
     for (number, (commit, _)) in commits.lock().drain(..).enumerate() {
         let restarted = run::<BATCHES>(&host, commit, &log, |_, _| {}).unwrap();
-        assert!(
-            restarted.state_machine().snapshot_bytes() == everything,
-            "after a restart from commit {number}"
-        );
+        assert!(restarted.snapshot_bytes() == everything, "after a restart from commit {number}");
     }
 }
 
@@ -243,9 +240,8 @@ fn the_migration_at_the_first_entry_is_committed_with_that_entry() {
     let mut machine = recovered::<false>(&host, Committed::default(), Arc::clone(&on_commit)).0;
     machine.require_migration();
     let first = EntryId::new(1, 1);
-    let job =
-        ApplyJob::Apply { entries: vec![vec![Entry::noop(first)].try_into().unwrap()], waiters: Vec::new() };
-    Applier::new(machine, EntryId::default()).run_all([job]).unwrap();
+    machine.apply(&Entry::noop(first)).unwrap();
+    machine.end_batch().unwrap();
     let commit = last.lock().clone();
     assert_eq!(recovered::<false>(&host, commit, on_commit).1, first);
 }

@@ -15,8 +15,8 @@ use std::{
 use super::{DatabaseError, OnDisk, OnDiskStateMachine};
 use crate::{
     consensus::SnapshotWriter,
-    runtime::wait_for_descriptor,
-    storage::{FileSystem, OpenMode},
+    log::{FileSystem, OpenMode},
+    node::internals::wait_for_descriptor,
 };
 
 const STREAM: u8 = 0x01;

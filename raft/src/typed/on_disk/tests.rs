@@ -11,11 +11,11 @@ use std::{
 use super::*;
 use crate::{
     consensus::EntryId,
-    replica::test_support::{Host, ReplicaMachine},
-    runtime::{
-        Machine as _,
-        thread_role::{THREAD_ROLE, ThreadRole},
+    node::{
+        internals::THREAD_ROLE,
+        internals::{Machine as _, ThreadRole},
     },
+    replica::test_support::{Host, ReplicaMachine},
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
 

@@ -11,7 +11,7 @@ use std::{thread, time::Duration};
 use quorate::{
     Consistency, Group, Replicated, Server, ServerBuilder,
     admin::{Admin, AdminError},
-    runtime::{Failure, RefusalReason, UnknownReason},
+    node::{Failure, RefusalReason, UnknownReason},
     typed::{CallError, State},
 };
 use serde::{Deserialize, Serialize};

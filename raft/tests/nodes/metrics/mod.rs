@@ -9,10 +9,14 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, RestoreError, Server,
-    SnapshotWriter, StateMachine, TcpOptions, TcpTransport,
+    NodeId, Server,
+    consensus::{Config, LogIndex, MemStorage, SnapshotWriter},
     metrics::{Histogram, MetricSource, Page as Rendering},
-    transport::tcp::Identity,
+    node::{Handle, Node, Options, RestoreError, StateMachine},
+    transport::{
+        MemNetwork,
+        tcp::{Identity, TcpOptions, TcpTransport},
+    },
 };
 use slog::{Discard, Logger, o};
 

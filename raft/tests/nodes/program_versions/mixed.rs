@@ -2,7 +2,7 @@
 
 use std::{path::Path, thread, time::Duration};
 
-use quorate::{Client, Replicated, Server, runtime::RefusalReason, server::ServerError, typed::CallError};
+use quorate::{Client, Replicated, Server, node::RefusalReason, server::ServerError, typed::CallError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{version_1, version_2, version_3};

@@ -7,10 +7,10 @@ mod reloading;
 use std::{fs, path::Path};
 
 use quorate::{
-    Client, Server, ServerBuilder, TcpOptions,
+    Client, Server, ServerBuilder,
     client::ClientBuilder,
     internals::{RawClient, Verdict},
-    transport::tcp::{Role, Secret, Tls},
+    transport::tcp::{Role, Secret, TcpOptions, Tls},
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 

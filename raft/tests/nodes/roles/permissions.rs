@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate::{
-    LogIndex,
     admin::{Admin, AdminError},
+    consensus::LogIndex,
     internals::sessions::{SessionCommand, SessionId},
     typed::CallError,
 };

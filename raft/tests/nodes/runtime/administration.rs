@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use quorate::{
-    ChangeError, ConfChange, Consistency, Handle, LogIndex, Membership, NodeId, Options, Outcome, StateRole,
-    runtime::{MembershipError, RefusalReason, StopReason},
+    Consistency, NodeId,
+    consensus::{ChangeError, ConfChange, LogIndex, Membership, StateRole},
+    node::{Handle, MembershipError, Options, Outcome, RefusalReason, StopReason},
 };
 
 use crate::runtime::cluster::{Cluster, Journal, PATIENCE, eventually, options, outcome};

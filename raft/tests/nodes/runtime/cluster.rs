@@ -10,8 +10,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError,
-    SnapshotWriter, StateMachine, StateRole,
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, SnapshotWriter, StateRole},
+    node::{Handle, Node, Options, Outcome, RestoreError, StateMachine},
+    transport::MemNetwork,
 };
 use slog::{Discard, Logger, o};
 

@@ -1,6 +1,11 @@
 //! Nodes that start with empty storage: new ones, and those that have lost their data.
 
-use quorate::{Config, MemStorage, Node, NodeId, Outcome, logging, runtime::StartError};
+use quorate::{
+    NodeId,
+    consensus::{Config, MemStorage},
+    logging,
+    node::{Node, Outcome, StartError},
+};
 
 use crate::runtime::cluster::{Cluster, Journal, eventually, options};
 

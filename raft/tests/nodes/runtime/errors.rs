@@ -6,8 +6,11 @@ use bytes::Bytes;
 use slog::{Discard, Logger, o};
 
 use quorate::{
-    Config, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, RestoreError, SnapshotWriter,
-    StateMachine, TcpOptions, storage::OpenError,
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, SnapshotWriter},
+    log::OpenError,
+    node::{Node, Options, RestoreError, StateMachine},
+    transport::{MemNetwork, tcp::TcpOptions},
 };
 
 struct Nothing;

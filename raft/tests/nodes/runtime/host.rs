@@ -4,8 +4,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate::{
-    Config, DiskLog, DiskOptions, GroupId, MemNetwork, Membership, Node, NodeId, Options, Outcome, Ready,
-    Snapshot, SnapshotSaver, StorageError, StorageWriter, logging, runtime::Host,
+    GroupId, NodeId,
+    consensus::{Config, Membership, Ready, Snapshot, SnapshotSaver, StorageError, StorageWriter},
+    log::{DiskLog, DiskOptions},
+    logging,
+    node::{Host, Node, Options, Outcome},
+    transport::MemNetwork,
 };
 
 use crate::runtime::cluster::{Journal, options, outcome};

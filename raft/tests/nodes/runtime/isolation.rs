@@ -13,9 +13,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, RestoreError,
-    SnapshotWriter, StateMachine,
-    runtime::{Host, StopReason},
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, SnapshotWriter},
+    node::{Handle, Host, Node, Options, Outcome, RestoreError, StateMachine, StopReason},
+    transport::MemNetwork,
 };
 use slog::{Discard, Logger, o};
 
@@ -130,7 +131,7 @@ fn a_command_is_not_overtaken_by_a_later_transfer_of_leadership() {
         let leading = leader(&nodes);
         let to = NodeId(leading.status().core.id.0 % 3 + 1);
         let (command, transfer) = (leading.propose("x"), leading.transfer_leader(to));
-        let is_overtaken = matches!(outcome(command), Outcome::NotAccepted(refusal) if refusal.reason == quorate::runtime::RefusalReason::TransferringLeadership);
+        let is_overtaken = matches!(outcome(command), Outcome::NotAccepted(refusal) if refusal.reason == quorate::node::RefusalReason::TransferringLeadership);
         assert!(!is_overtaken);
         let _outcome = outcome(transfer);
     }

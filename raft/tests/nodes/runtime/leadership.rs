@@ -4,7 +4,7 @@ use std::thread;
 
 use quorate::{
     FencingToken, LeadershipChange, LeadershipGuard, NodeId,
-    runtime::{NodeStatus, leadership::LeadershipChanges},
+    node::{NodeStatus, leadership::LeadershipChanges},
 };
 
 use crate::runtime::cluster::{Cluster, eventually, options};

@@ -13,9 +13,15 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate::{
-    Config, Handle, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, RestoreError,
-    Snapshot, SnapshotSaver, SnapshotWriter, StateMachine, StateRole, StorageError, StorageWriter, Ticket,
-    runtime::{Part, StopReason, UnknownReason},
+    NodeId,
+    consensus::{
+        Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, SnapshotWriter, StateRole,
+        StorageError, StorageWriter,
+    },
+    node::{
+        Handle, Node, Options, Outcome, Part, RestoreError, StateMachine, StopReason, Ticket, UnknownReason,
+    },
+    transport::MemNetwork,
 };
 use slog::{Discard, Logger, o};
 

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use quorate::{
-    Envelope, Inbox as _, LogIndex, Message, NodeId, Outcome, SnapshotStatus, Term,
-    runtime::{RefusalReason, UnknownReason},
+    NodeId,
+    consensus::{Envelope, LogIndex, Message, SnapshotStatus, Term},
+    node::{Outcome, RefusalReason, UnknownReason},
+    transport::Inbox as _,
 };
 
 use crate::runtime::cluster::{Cluster, eventually, options, outcome};

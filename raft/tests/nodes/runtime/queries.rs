@@ -1,6 +1,6 @@
 //! Answers that know everything that was known before the question.
 
-use quorate::Outcome;
+use quorate::node::Outcome;
 
 use crate::runtime::cluster::{Cluster, eventually, options, outcome};
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate::{
-    Config, Inbox as _, LogIndex, MemNetwork, MemStorage, Node, NodeId, Options, Outcome, Ready, Snapshot,
-    SnapshotSaver, StorageError, StorageWriter,
-    runtime::{Part, RefusalReason, StopReason, UnknownReason},
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, StorageError, StorageWriter},
+    node::{Node, Options, Outcome, Part, RefusalReason, StopReason, UnknownReason},
+    transport::{Inbox as _, MemNetwork},
 };
 use slog::{Discard, Logger, o};
 

@@ -8,8 +8,10 @@ use std::{
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
-    Config, Envelope, Handle, Inbox, LogIndex, MemNetwork, MemStorage, Message, Node, NodeId, Options,
-    Outcome, RestoreError, SnapshotStatus, SnapshotWriter, StateMachine, StateRole,
+    NodeId,
+    consensus::{Config, Envelope, LogIndex, MemStorage, Message, SnapshotStatus, SnapshotWriter, StateRole},
+    node::{Handle, Node, Options, Outcome, RestoreError, StateMachine},
+    transport::{Inbox, MemNetwork},
 };
 use slog::{Discard, Logger, o};
 

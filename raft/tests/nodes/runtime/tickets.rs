@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use quorate::Outcome;
+use quorate::node::Outcome;
 
 use crate::{
     executor::block_on,

@@ -4,8 +4,14 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
-    Config, DiskLog, DiskOptions, Entries, Entry, EntryId, Envelope, GroupId, Inbox as _, LogIndex,
-    MemStorage, Membership, Message, Node, NodeId, Options, Outcome, StorageWriter, Term, Transport,
+    GroupId, NodeId,
+    consensus::{
+        Config, Entries, Entry, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, StorageWriter,
+        Term,
+    },
+    log::{DiskLog, DiskOptions},
+    node::{Node, Options, Outcome},
+    transport::{Inbox as _, Transport},
 };
 use slog::{Discard, Logger, o};
 

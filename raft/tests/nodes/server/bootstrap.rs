@@ -22,7 +22,7 @@ fn three_servers_found_a_cluster_and_go_on_without_their_leader() {
     let again = server(data.path(), &lost).start(Words::default()).unwrap();
     wait_until("the server has what it missed", || {
         again
-            .with_consistency(quorate::runtime::Consistency::Local)
+            .with_consistency(quorate::node::Consistency::Local)
             .read(|words| words.0.get("a").copied())
             .unwrap()
             == Some(4)

@@ -3,7 +3,10 @@
 use std::fs;
 
 use quorate::{
-    DiskLog, DiskOptions, Group, GroupId, LeadershipChange, Membership, NodeId, admin::AdminError,
+    Group, GroupId, LeadershipChange, NodeId,
+    admin::AdminError,
+    consensus::Membership,
+    log::{DiskLog, DiskOptions},
     typed::CallError,
 };
 use slog::{Discard, Logger, o};

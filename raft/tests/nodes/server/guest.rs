@@ -16,7 +16,7 @@ use std::{
 
 use quorate::{
     Client, Group, Replicated, Server,
-    runtime::{RefusalReason, StopReason},
+    node::{RefusalReason, StopReason},
     server::ServerError,
     transport::tcp::Secret,
     typed::CallError,

@@ -6,7 +6,7 @@ mod learners;
 use quorate::{
     NodeId,
     admin::{Admin, AdminError},
-    runtime::StopReason,
+    node::StopReason,
 };
 
 use super::{groups::start_on, *};

@@ -226,7 +226,7 @@ fn the_snapshot_before_a_damaged_one_is_used() {
         count += 1;
     }
     drop(server);
-    let log = quorate::storage::inspect(&path.join("log")).unwrap();
+    let log = quorate::log::inspect(&path.join("log")).unwrap();
     let group = &log.log.as_ref().unwrap().groups[1];
     let current = log.snapshots.iter().position(|file| Some(file.last) == group.snapshot).unwrap();
     // The server may have saved a later one just before it stopped.

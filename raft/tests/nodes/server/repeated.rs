@@ -1,9 +1,13 @@
 //! A command that is sent again much later, as by a client that has never received the reply.
 
 use quorate::{
-    GroupId, LogIndex, TcpOptions,
-    internals::sessions::{SessionCommand, SessionId, SessionOptions},
-    internals::{RawClient, Verdict},
+    GroupId,
+    consensus::LogIndex,
+    internals::{
+        RawClient, Verdict,
+        sessions::{SessionCommand, SessionId, SessionOptions},
+    },
+    transport::tcp::TcpOptions,
 };
 use serde::de::DeserializeOwned;
 

@@ -3,7 +3,8 @@
 use std::{fs, io::Read, time::Instant};
 
 use quorate::{
-    Consistency, Group, StateRole,
+    Consistency, Group,
+    consensus::StateRole,
     typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 

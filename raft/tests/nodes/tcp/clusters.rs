@@ -3,13 +3,17 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use quorate::{NodeId, Options, TcpOptions, transport::tcp::Secret};
+use quorate::{
+    NodeId,
+    node::Options,
+    transport::tcp::{Secret, TcpOptions},
+};
 
-use crate::tcp::support::statistics::{PeerStatistics, TransportStatistics};
 use crate::tcp::{
     support::{
         cluster::{Cluster, options, with_backoff},
         proxy::Proxy,
+        statistics::{PeerStatistics, TransportStatistics},
     },
     wait::eventually,
 };

@@ -6,7 +6,14 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Envelope, Inbox, NodeId, SnapshotStatus, TcpOptions, TcpTransport, Transport as _};
+use quorate::{
+    NodeId,
+    consensus::{Envelope, SnapshotStatus},
+    transport::{
+        Inbox, Transport as _,
+        tcp::{TcpOptions, TcpTransport},
+    },
+};
 
 use crate::{
     log::Log,

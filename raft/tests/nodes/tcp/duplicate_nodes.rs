@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{TcpOptions, transport::tcp::ConnectionRefusal};
+use quorate::transport::tcp::{ConnectionRefusal, TcpOptions};
 
 use crate::tcp::{
     support::{cluster::with_backoff, recorder::Endpoint},

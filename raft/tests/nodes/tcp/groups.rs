@@ -1,6 +1,6 @@
 //! Several groups that share the connection between two servers.
 
-use quorate::{GroupId, NodeId, TcpOptions};
+use quorate::{GroupId, NodeId, transport::tcp::TcpOptions};
 
 use crate::tcp::{
     snapshots::snapshot,

@@ -3,8 +3,8 @@
 use std::{fs, path::PathBuf};
 
 use quorate::{
-    NodeId, TcpOptions, TcpTransport,
-    transport::tcp::{ConnectionRefusal, Identity, Secret, TcpError},
+    NodeId,
+    transport::tcp::{ConnectionRefusal, Identity, Secret, TcpError, TcpOptions, TcpTransport},
 };
 
 use crate::tcp::{

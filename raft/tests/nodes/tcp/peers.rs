@@ -7,13 +7,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{NodeId, TcpOptions};
+use quorate::{
+    NodeId,
+    consensus::{EntryId, Envelope, Membership, Message, Snapshot, SnapshotStatus},
+    transport::tcp::TcpOptions,
+};
 
 use crate::tcp::{
     support::{
         cluster::with_backoff,
         proxy::Proxy,
-        recorder::{Endpoint, append, lanes, notice, numbers},
+        recorder::{Endpoint, append, envelope, lanes, notice, numbers},
         statistics::{PeerStatistics, TransportStatistics},
     },
     wait::{PATIENCE, eventually},
@@ -30,7 +34,7 @@ fn messages_arrive_whole_and_in_order() {
     };
     let sent: Vec<_> = (0..200).map(message).collect();
     for some in sent.chunks(17) {
-        quorate::Transport::send(&mut one.sender, &mut some.to_vec());
+        quorate::transport::Transport::send(&mut one.sender, &mut some.to_vec());
     }
     two.until("all have come", |record| (record.messages.len() == sent.len()).then_some(()));
     two.record(|record| assert_eq!(lanes(&record.messages), lanes(&sent)));
@@ -85,7 +89,7 @@ fn what_a_connection_takes_only_in_part_arrives_whole_and_in_order() {
     eventually("the system takes no more", || {
         for number in 0..20 {
             sent.extend([append(1, 2, 3, 5_000 + number), notice(1, 2, sent.len() as u64)]);
-            quorate::Transport::send(&mut one.sender, &mut sent[sent.len() - 2..].to_vec());
+            quorate::transport::Transport::send(&mut one.sender, &mut sent[sent.len() - 2..].to_vec());
         }
         (one.peer(2).queue_messages > 20).then_some(())
     });
@@ -285,14 +289,14 @@ fn names_of_threads() -> Vec<String> {
 
 #[test]
 fn the_last_handle_may_be_dropped_by_a_message() {
-    struct Owner(parking_lot::Mutex<Option<quorate::TcpTransport>>, mpsc::Sender<()>);
-    impl quorate::Inbox for Owner {
-        fn deliver(&self, _envelope: quorate::Envelope) {
+    struct Owner(parking_lot::Mutex<Option<quorate::transport::tcp::TcpTransport>>, mpsc::Sender<()>);
+    impl quorate::transport::Inbox for Owner {
+        fn deliver(&self, _envelope: Envelope) {
             drop(self.0.lock().take());
             let _told = self.1.send(());
         }
         fn report_unreachable(&self, _node: NodeId) {}
-        fn report_snapshot(&self, _node: NodeId, _status: quorate::SnapshotStatus) {}
+        fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
     }
 
     let mut one = Endpoint::new(1, TcpOptions::default());
@@ -319,4 +323,45 @@ fn a_large_message_arrives_over_a_slow_link() {
     one.send(append(1, 2, 1, 45 * (32 << 10)));
     two.until("it has come", |record| (record.messages.len() == 1).then_some(()));
     assert_eq!(one.peer(2).connections, 1);
+}
+
+/// An inbox that has its transport do something for each report, and then panics.
+struct Meddler(quorate::transport::tcp::TcpTransport);
+
+impl quorate::transport::Inbox for Meddler {
+    fn deliver(&self, _envelope: Envelope) {}
+
+    fn report_unreachable(&self, _node: NodeId) {
+        std::panic::resume_unwind(Box::new("a faulty inbox"));
+    }
+
+    fn report_snapshot(&self, node: NodeId, _status: SnapshotStatus) {
+        self.0.remove_peer(NodeId(9));
+        if node == NodeId(2) {
+            std::panic::resume_unwind(Box::new("a faulty inbox"));
+        }
+    }
+}
+
+#[test]
+fn an_inbox_that_calls_the_transport_or_panics_stops_nothing() {
+    let (mut one, two) = (Endpoint::new(1, TcpOptions::default()), Endpoint::new(2, TcpOptions::default()));
+    one.transport.attach(Meddler(one.transport.clone()));
+    let snapshot = |to| {
+        let snapshot = Snapshot {
+            last: EntryId::new(1, 9),
+            membership: Membership::of_voters([NodeId(1)]),
+            data: vec![7].into(),
+        };
+        envelope(1, to, Message::SnapshotRequest { snapshot: Box::new(snapshot) })
+    };
+    one.send(snapshot(3));
+    one.transport.set_peer(NodeId(2), "127.0.0.1:1");
+    eventually("it has failed twice", || (one.peer(2).failed_attempts >= 2).then_some(()));
+    one.knows(2, &two);
+    eventually("snapshots keep arriving", || {
+        one.send(snapshot(2));
+        two.record(|record| record.messages.len() >= 3).then_some(())
+    });
+    one.transport.stop();
 }

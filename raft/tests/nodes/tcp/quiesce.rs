@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, thread, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    Config, GroupId, Handle, LeadershipChange, MemStorage, Node, NodeId, Options, Outcome, StateRole,
-    TcpTransport, runtime::Host,
+    GroupId, LeadershipChange, NodeId,
+    consensus::{Config, MemStorage, StateRole},
+    node::{Handle, Host, Node, Options, Outcome},
+    transport::tcp::TcpTransport,
 };
 
 use crate::tcp::{

@@ -4,8 +4,8 @@ use std::{io::Read as _, net::TcpListener, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    NodeId, TcpOptions,
-    transport::tcp::{ConnectionRefusal, Secret},
+    NodeId,
+    transport::tcp::{ConnectionRefusal, Secret, TcpOptions},
 };
 use rand::{Rng as _, SeedableRng as _};
 

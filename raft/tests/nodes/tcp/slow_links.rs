@@ -1,12 +1,14 @@
 //! A follower that needs a snapshot, on a link over which that takes long, while the others go on writing.
 
 use bytes::Bytes;
-use quorate::{NodeId, TcpOptions};
+use quorate::{NodeId, transport::tcp::TcpOptions};
 
-use crate::tcp::support::statistics::PeerStatistics;
 use crate::tcp::{
     clusters::Proxied,
-    support::cluster::{SNAPSHOT_TICKS, options},
+    support::{
+        cluster::{SNAPSHOT_TICKS, options},
+        statistics::PeerStatistics,
+    },
     wait::{PATIENCE, eventually},
 };
 

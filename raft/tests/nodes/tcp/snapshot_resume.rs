@@ -6,8 +6,10 @@ use std::{
 };
 
 use quorate::{
-    DiskLog, DiskOptions, Envelope, GroupId, Membership, Message, NodeId, Ready, Snapshot, Storage as _,
-    StorageWriter as _, TcpOptions, Term,
+    GroupId, NodeId,
+    consensus::{Envelope, Membership, Message, Ready, Snapshot, Storage as _, StorageWriter as _, Term},
+    log::{DiskLog, DiskOptions},
+    transport::tcp::TcpOptions,
 };
 
 use crate::tcp::{

@@ -8,7 +8,9 @@ use std::{
 };
 
 use quorate::{
-    EntryId, Envelope, Membership, Message, NodeId, Snapshot, SnapshotData, SnapshotSource, TcpOptions, Term,
+    NodeId,
+    consensus::{EntryId, Envelope, Membership, Message, Snapshot, SnapshotData, SnapshotSource, Term},
+    transport::tcp::TcpOptions,
 };
 
 use crate::tcp::{

@@ -1,8 +1,8 @@
 //! Nodes that prove who they are.
 
 use quorate::{
-    NodeId, TcpOptions,
-    transport::tcp::{ConnectionRefusal, Tls, TlsError},
+    NodeId,
+    transport::tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{TcpOptions, transport::tcp::ConnectionRefusal};
+use quorate::transport::tcp::{ConnectionRefusal, TcpOptions};
 
 use crate::tcp::{
     support::{
@@ -202,7 +202,7 @@ fn a_node_that_speaks_for_another_is_closed() {
     for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
         let mut socket = caller(&endpoint);
         let mut bytes = bytes::BytesMut::zeroed(4);
-        quorate::wire::encode(&forged, &mut bytes).unwrap();
+        quorate::consensus::wire::encode(&forged, &mut bytes).unwrap();
         socket.write_all(&frame(1, &bytes)).unwrap();
         assert!(until_closed(socket).is_empty());
     }

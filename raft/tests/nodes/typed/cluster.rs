@@ -2,7 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate::{Config, MemNetwork, MemStorage, Node, NodeId, Options, Replicated, typed::Typed};
+use quorate::{
+    NodeId, Replicated,
+    consensus::{Config, MemStorage},
+    node::{Node, Options},
+    transport::MemNetwork,
+    typed::Typed,
+};
 use serde::{Deserialize, Serialize};
 use slog::{Discard, Logger, o};
 

@@ -4,8 +4,8 @@ mod cluster;
 
 use cluster::{Cluster, NewCommand, NewQueue, OldCommand, OldQueue, PATIENCE, eventually, options};
 use quorate::{
-    Consistency, Node, Options, Outcome, Replicated,
-    runtime::{RefusalReason, StopReason},
+    Consistency, Replicated,
+    node::{Node, Options, Outcome, RefusalReason, StopReason},
     typed::{EncodingError, Typed, encode},
 };
 

@@ -13,7 +13,7 @@ use crash::{
     registers::{Command, Registers},
     servers::Servers,
 };
-use quorate::{Client, storage::inspect};
+use quorate::{Client, log::inspect};
 use tempfile::TempDir;
 
 /// How long something may take on a busy machine.

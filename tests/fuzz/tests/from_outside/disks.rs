@@ -7,8 +7,11 @@ use std::sync::{
 
 use harness::{compact, envelope, kind, log_of};
 use quorate::{
-    Config, Entries, EntryId, HardState, LogIndex, MemStorage, Message, NewError, NodeId, RaftState, RawNode,
-    Snapshot, Storage, StorageError, StorageWriter, Term,
+    NodeId,
+    consensus::{
+        Config, Entries, EntryId, HardState, LogIndex, MemStorage, Message, NewError, RaftState, RawNode,
+        Snapshot, Storage, StorageError, StorageWriter, Term,
+    },
 };
 use slog::{Discard, Logger, o};
 
@@ -127,6 +130,6 @@ fn a_snapshot_that_is_still_being_made_is_asked_for_again() {
     is_made.store(true, Ordering::Relaxed);
     node.tick();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["heartbeat"]);
-    node.step(from(3, Message::HeartbeatResponse { echo: quorate::Bytes::new() })).unwrap();
+    node.step(from(3, Message::HeartbeatResponse { echo: quorate::consensus::Bytes::new() })).unwrap();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["snapshot_request"]);
 }

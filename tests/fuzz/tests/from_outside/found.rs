@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use harness::{Cluster, envelope};
 use quorate::{
-    EntryId, JointConfig, MajorityConfig, Membership, Message, NodeId, RawNode, Snapshot, StepError,
+    NodeId,
+    consensus::{EntryId, JointConfig, MajorityConfig, Membership, Message, RawNode, Snapshot, StepError},
 };
 
 /// After a node had installed such a snapshot and had become leader, it proposed to leave the joint configuration again

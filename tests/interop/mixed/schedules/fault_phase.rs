@@ -3,7 +3,10 @@
 use std::fmt::Debug;
 
 use interop::{Cluster, Settings, mixtures};
-use quorate::{ChangeStep, ConfChange, NodeId, Transition};
+use quorate::{
+    NodeId,
+    consensus::{ChangeStep, ConfChange, Transition},
+};
 use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_pcg::Pcg64Mcg;
 

@@ -1,6 +1,6 @@
 //! The end of a schedule: all faults end, and all nodes must agree.
 
-use quorate::ConfChange;
+use quorate::consensus::ConfChange;
 
 use super::fault_phase::Storm;
 

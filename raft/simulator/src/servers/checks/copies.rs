@@ -6,7 +6,8 @@ use std::{
 };
 
 use quorate::{
-    EntryId, GroupId, HardState,
+    GroupId,
+    consensus::{EntryId, HardState},
     internals::{GroupContents, LogContents, StoredEntry},
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{runtime::RefusalReason, typed::CallError};
+use quorate::{node::RefusalReason, typed::CallError};
 
 use super::caller::{Before, Caller};
 use crate::{

@@ -3,10 +3,8 @@
 use std::{io, time::Duration};
 
 use quorate::{
-    TcpOptions,
-    internals::sessions::SessionCommand,
-    internals::{RawClient, Verdict},
-    transport::tcp::Role,
+    internals::{RawClient, Verdict, sessions::SessionCommand},
+    transport::tcp::{Role, TcpOptions},
 };
 
 use crate::{

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate::{
-    runtime::{StartError, StopReason},
+    log::OpenError,
+    node::{StartError, StopReason},
     server::ServerError,
-    storage::OpenError,
     transport::tcp::TcpError,
 };
 

@@ -14,7 +14,7 @@ use std::{
 
 use quorate::{
     admin::{AdminError, FailureCause},
-    runtime::Failure,
+    node::Failure,
 };
 
 use super::{AdminTask, Operators};

@@ -8,7 +8,7 @@ use std::{
 
 use quorate::{
     internals::LogContents,
-    storage::{FileSystem as _, OpenMode},
+    log::{FileSystem as _, OpenMode},
 };
 
 use super::damage::places::Defect;

@@ -9,9 +9,9 @@ use std::{
 };
 
 use quorate::{
-    GroupId,
+    GroupId, log as storage,
+    log::{FileSystem as _, GroupReport, OpenMode},
     recovery::{GroupPlan, RecoveryError, RecoveryPlan},
-    storage::{self, FileSystem as _, GroupReport, OpenMode},
 };
 
 use super::{

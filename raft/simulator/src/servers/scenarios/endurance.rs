@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::{
-    runtime::{RefusalReason, UnknownReason},
+    node::{RefusalReason, UnknownReason},
     typed::CallError,
 };
 

@@ -4,9 +4,9 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
-    Consistency, GroupId, TcpOptions,
+    Consistency, GroupId,
     internals::{Load, RawClient},
-    transport::tcp::Role,
+    transport::tcp::{Role, TcpOptions},
 };
 
 use crate::{

@@ -19,7 +19,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    storage::OpenMode,
+    log::OpenMode,
     typed::{self, DatabaseError},
 };
 use tempfile::TempDir;

@@ -1,6 +1,6 @@
 //! One suite for all methods of [`Group`]. It runs for local and remote callers, and for the main group and a named one.
 
-use quorate::{Consistency, Group, admin::AdminError, runtime::RefusalReason, typed::CallError};
+use quorate::{Consistency, Group, admin::AdminError, node::RefusalReason, typed::CallError};
 
 use super::*;
 use crate::executor::block_on;

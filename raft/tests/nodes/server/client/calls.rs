@@ -4,7 +4,7 @@ use std::{io::Read as _, net::TcpListener};
 
 use quorate::{
     Consistency::{Linearizable, Local, Sequential},
-    runtime::RefusalReason,
+    node::RefusalReason,
     typed::CallError,
 };
 

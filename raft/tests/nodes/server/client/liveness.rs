@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use parking_lot::Mutex;
-use quorate::{Group, TcpOptions, admin::Admin, internals::RawClient, typed::CallError};
+use quorate::{Group, admin::Admin, internals::RawClient, transport::tcp::TcpOptions, typed::CallError};
 
 use super::*;
 use crate::tcp::support::proxy::Proxy;

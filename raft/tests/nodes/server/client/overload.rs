@@ -4,10 +4,13 @@ use std::sync::{Arc, atomic::AtomicUsize};
 
 use bytes::Bytes;
 use quorate::{
-    GroupId, TcpOptions,
-    internals::sessions::{SessionCommand, SessionOptions},
-    internals::{Load, RawClient, Verdict},
+    GroupId,
+    internals::{
+        Load, RawClient, Verdict,
+        sessions::{SessionCommand, SessionOptions},
+    },
     server::ServerConfig,
+    transport::tcp::TcpOptions,
     typed::CallError,
 };
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use quorate::{GroupId, runtime::RefusalReason, typed::CallError};
+use quorate::{GroupId, node::RefusalReason, typed::CallError};
 use serde_json::{Value, json};
 
 use super::{repeated::Repeated, *};

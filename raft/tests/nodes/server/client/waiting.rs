@@ -8,7 +8,7 @@ use std::{
     time::Instant,
 };
 
-use quorate::{runtime::RefusalReason, typed::CallError};
+use quorate::{node::RefusalReason, typed::CallError};
 
 use super::*;
 use crate::executor::block_on;

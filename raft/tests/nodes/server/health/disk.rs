@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use quorate::storage::{File, FileSystem, LocalFileSystem, OpenMode};
+use quorate::log::{File, FileSystem, LocalFileSystem, OpenMode};
 
 use crate::wait::wait_until;
 

@@ -5,8 +5,10 @@ use std::{collections::BTreeMap, io::Read, net::SocketAddr, sync::Arc};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use quorate::{
-    Config, Handle, LogIndex, MemStorage, Node, NodeId, Options, Outcome, RestoreError, SnapshotWriter,
-    StateMachine, StateRole, TcpOptions, TcpTransport, transport::tcp::Identity,
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, SnapshotWriter, StateRole},
+    node::{Handle, Node, Options, Outcome, RestoreError, StateMachine},
+    transport::tcp::{Identity, TcpOptions, TcpTransport},
 };
 use slog::{Discard, Logger, o};
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate::{
-    Entries, Entry, EntryId, Envelope, GroupId, Inbox, LogIndex, Message, NodeId, SnapshotStatus, TcpOptions,
-    TcpTransport, Term, Transport as _,
-    transport::tcp::{Identity, TcpSender},
+    GroupId, NodeId,
+    consensus::{Entries, Entry, EntryId, Envelope, LogIndex, Message, SnapshotStatus, Term},
+    transport::{
+        Inbox, Transport as _,
+        tcp::{Identity, TcpOptions, TcpSender, TcpTransport},
+    },
 };
 
 use crate::tcp::{

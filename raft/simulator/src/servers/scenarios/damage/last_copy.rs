@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{EntryId, GroupId};
+use quorate::{GroupId, consensus::EntryId};
 
 use super::places::Defect;
 use crate::{

@@ -1,0 +1,152 @@
+//! Channels between threads, like those of `crossbeam_channel`.
+
+use std::{sync::Arc, time::Duration};
+
+pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
+
+use super::{Instant, simulated};
+
+/// The sending end of a channel.
+#[derive(Debug)]
+pub struct Sender<T>(crossbeam_channel::Sender<T>, Signal);
+
+/// The receiving end of a channel.
+#[derive(Debug)]
+pub struct Receiver<T>(crossbeam_channel::Receiver<T>, Signal);
+
+/// Wakes the simulated threads that wait at either end of a channel. It is empty in production.
+#[derive(Clone, Debug)]
+struct Signal(Option<Arc<()>>);
+
+/// Creates a channel that holds up to `capacity` messages. A simulated channel holds at least one.
+#[must_use]
+pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    wrap(crossbeam_channel::bounded(capacity.max(usize::from(simulated().is_some()))))
+}
+
+/// Creates a channel that holds any number of messages.
+#[must_use]
+pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
+    wrap(crossbeam_channel::unbounded())
+}
+
+fn wrap<T>(ends: (crossbeam_channel::Sender<T>, crossbeam_channel::Receiver<T>)) -> (Sender<T>, Receiver<T>) {
+    let signal = Signal(simulated().map(|_| Arc::new(())));
+    (Sender(ends.0, signal.clone()), Receiver(ends.1, signal))
+}
+
+impl Signal {
+    #[inline]
+    fn notify(&self) {
+        if let Some(key) = &self.0
+            && let Some(env) = simulated()
+        {
+            env.wake(Arc::as_ptr(key).addr(), usize::MAX);
+        }
+    }
+
+    fn notify_if_ok<T, E>(&self, result: Result<T, E>) -> Result<T, E> {
+        if result.is_ok() {
+            self.notify();
+        }
+        result
+    }
+
+    /// Returns a function that waits for a change of the channel, or `None` in production.
+    fn waiter(&self) -> Option<impl Fn(Option<Duration>) -> bool> {
+        let (key, env) = (Arc::as_ptr(self.0.as_ref()?).addr(), simulated()?);
+        Some(move |timeout| env.wait(key, timeout))
+    }
+}
+
+impl Drop for Signal {
+    fn drop(&mut self) {
+        // This may have been the last sender or the last receiver.
+        self.notify();
+    }
+}
+
+impl<T> Sender<T> {
+    /// Waits until the channel has room, and sends `message`.
+    ///
+    /// # Errors
+    /// Returns the message if all receivers are gone.
+    pub fn send(&self, mut message: T) -> Result<(), SendError<T>> {
+        let Some(wait) = self.1.waiter() else { return self.0.send(message) };
+        loop {
+            message = match self.try_send(message) {
+                Ok(()) => return Ok(()),
+                Err(TrySendError::Disconnected(message)) => return Err(SendError(message)),
+                Err(TrySendError::Full(message)) => message,
+            };
+            wait(None);
+        }
+    }
+
+    /// Sends `message` without waiting.
+    ///
+    /// # Errors
+    /// Returns the message if the channel is full, or if all receivers are gone.
+    pub fn try_send(&self, message: T) -> Result<(), TrySendError<T>> {
+        self.1.notify_if_ok(self.0.try_send(message))
+    }
+}
+
+impl<T> Receiver<T> {
+    /// Waits for a message.
+    ///
+    /// # Errors
+    /// Fails if the channel is empty and all senders are gone.
+    pub fn recv(&self) -> Result<T, RecvError> {
+        match self.1.0 {
+            Some(_) => self.recv_timeout(Duration::MAX).map_err(|_| RecvError),
+            None => self.0.recv(),
+        }
+    }
+
+    /// Waits for a message, but for `timeout` at most.
+    ///
+    /// # Errors
+    /// Fails after the timeout, or if the channel is empty and all senders are gone.
+    pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
+        let Some(wait) = self.1.waiter() else { return self.0.recv_timeout(timeout) };
+        let (start, mut has_time) = (Instant::now(), true);
+        loop {
+            match self.try_recv() {
+                Ok(message) => return Ok(message),
+                Err(TryRecvError::Disconnected) => return Err(RecvTimeoutError::Disconnected),
+                Err(TryRecvError::Empty) if !has_time => return Err(RecvTimeoutError::Timeout),
+                Err(TryRecvError::Empty) => has_time = wait(Some(timeout.saturating_sub(start.elapsed()))),
+            }
+        }
+    }
+
+    /// Takes a message without waiting.
+    ///
+    /// # Errors
+    /// Fails if the channel is empty.
+    pub fn try_recv(&self) -> Result<T, TryRecvError> {
+        self.1.notify_if_ok(self.0.try_recv())
+    }
+
+    /// Returns the messages until all senders are gone.
+    pub fn iter(&self) -> impl Iterator<Item = T> {
+        std::iter::from_fn(|| self.recv().ok())
+    }
+
+    /// Returns the messages until the channel is empty.
+    pub fn try_iter(&self) -> impl Iterator<Item = T> {
+        std::iter::from_fn(|| self.try_recv().ok())
+    }
+
+    /// Returns the number of messages in the channel.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl<T> Clone for Sender<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), self.1.clone())
+    }
+}

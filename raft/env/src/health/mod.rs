@@ -1,0 +1,392 @@
+//! What is wrong with a server: its conditions and its events.
+//!
+//! A **condition** lasts, like a full disk. Code that notices it [raises](raise) it, and clears it when it has ended. The log, the
+//! status, the metrics and the probes all get it from one registry, so they cannot contradict each other. The first warning says
+//! what is wrong and what to do. It is repeated at growing intervals, and one message says when the condition has ended.
+//!
+//! An **event** is over at once, like a refused connection. It is [counted and logged](event), at the same growing intervals.
+//!
+//! A server has one registry. A node, a transport or a log that is used without a server has its own. Nothing logs or waits while
+//! the registry is locked, so any thread can use it while others hang.
+
+mod kind;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use slog::{Logger, info, o};
+
+pub use self::kind::ConditionKind;
+pub use self::kind::ConditionKind as Kind;
+use crate::{
+    Instant,
+    consensus::NodeId,
+    group::{MAIN_NAME, METADATA_NAME},
+    sync::Mutex,
+    util::millis,
+};
+
+/// The time between the first warning and the second one. Each later interval is twice as long as the one before.
+const FIRST_INTERVAL: Duration = Duration::from_secs(10);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The maximum number of conditions of one kind in a list, because thousands of groups may have the same one.
+const LISTED_MAX: usize = 20;
+
+/// Something that is wrong with a server now.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Condition {
+    /// What it is about.
+    pub kind: ConditionKind,
+    /// How much it matters.
+    pub severity: Severity,
+    /// The name of the group that it concerns, or `None` for the server as a whole.
+    pub group: Option<String>,
+    /// The other server that it concerns, such as one that does not answer.
+    pub server: Option<NodeId>,
+    /// What is wrong and what to do, in the words of the log.
+    pub message: String,
+    /// For how long it has lasted, in milliseconds.
+    pub lasted_ms: u64,
+}
+
+/// How much a [`Condition`] matters.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The server works, but an operator has to do something.
+    Warning,
+    /// The server, or its replica of the group, does not work.
+    Critical,
+}
+
+/// Shows the message, and the group unless it is the main group.
+impl fmt::Display for Condition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        match self.group.as_deref() {
+            None | Some(MAIN_NAME) => Ok(()),
+            Some(METADATA_NAME) => write!(f, " {METADATA_NAME}"),
+            Some(group) => write!(f, " (group {group})"),
+        }
+    }
+}
+
+/// Raises a condition, and logs it if that is due. Call this regularly while the condition lasts. The arguments after the kind are
+/// those of `slog::warn!`.
+#[macro_export]
+macro_rules! raise {
+    ($conditions:expr, $kind:expr, $format:literal $(, $argument:expr)* $(; $($pairs:tt)+)?) => {{
+        let conditions: &$crate::health::Conditions = &$conditions;
+        let message = format!($format $(, $argument)*);
+        if conditions.record($kind, &message) {
+            slog::warn!(conditions.logger(), "{message}" $(; $($pairs)+)?);
+        }
+    }};
+}
+
+/// Counts an event under its name, and logs it if that is due. The further arguments are those of `slog::warn!`.
+#[macro_export]
+macro_rules! event {
+    ($conditions:expr, $name:expr, $($message:tt)+) => {{
+        let conditions: &$crate::health::Conditions = &$conditions;
+        if conditions.count_event($name) {
+            slog::warn!(conditions.logger(), $($message)+);
+        }
+    }};
+}
+pub use crate::{event, raise};
+
+/// Decides when a warning is repeated. Its times are measured from a fixed moment.
+#[derive(Default)]
+struct RateLimit {
+    /// The earliest time for the next warning.
+    next: Duration,
+    /// The last interval between two warnings.
+    interval: Duration,
+}
+
+impl RateLimit {
+    fn allows(&mut self, now: Duration) -> bool {
+        if now < self.next {
+            return false;
+        }
+        self.interval =
+            if self.is_idle(now) { FIRST_INTERVAL } else { (2 * self.interval).min(LONGEST_INTERVAL) };
+        self.next = now + self.interval;
+        true
+    }
+
+    /// Returns whether there was no warning for so long that the intervals begin again.
+    fn is_idle(&self, now: Duration) -> bool {
+        now >= self.next + self.interval
+    }
+}
+
+/// The history of one condition. Like an alert of Prometheus, it is pending until its delay is over, and then firing.
+#[derive(Default)]
+struct Alert {
+    /// `None` if the condition has ended.
+    since: Option<Duration>,
+    is_firing: bool,
+    is_logged: bool,
+    limit: RateLimit,
+    message: String,
+}
+
+impl Alert {
+    /// Records that the condition exists, and returns whether to log it.
+    fn raise(&mut self, now: Duration, delay: Duration) -> bool {
+        self.is_firing |= now >= self.since.get_or_insert(now).saturating_add(delay);
+        let is_due = self.is_firing && self.limit.allows(now);
+        self.is_logged |= is_due;
+        is_due
+    }
+
+    /// Records that the condition has ended. If it was logged, returns how long it has lasted.
+    fn clear(&mut self, now: Duration) -> Option<Duration> {
+        let Self { since, is_logged, limit, .. } = std::mem::take(self);
+        // If the condition comes and goes, do not warn each time.
+        self.limit = if is_logged {
+            RateLimit { next: now + FIRST_INTERVAL, interval: Duration::ZERO }
+        } else {
+            limit
+        };
+        since.filter(|_| is_logged).map(|since| now.saturating_sub(since))
+    }
+
+    /// Returns whether a new alert would behave like this one.
+    fn is_obsolete(&self, now: Duration) -> bool {
+        self.since.is_none() && self.limit.is_idle(now)
+    }
+}
+
+/// The events with one name.
+#[derive(Default)]
+struct Events {
+    count: u64,
+    /// When the current series began, and when it ends without a further event.
+    series: (Duration, Duration),
+    limit: RateLimit,
+}
+
+/// The group, the kind and the other server of a condition. The conditions of a group are next to each other.
+type Key = (Option<Arc<str>>, Kind, Option<NodeId>);
+
+struct Registry {
+    created: Instant,
+    /// The number of conditions of each kind that have not ended. Each node clears several kinds in each tick, and this spares it
+    /// the lock.
+    counts: [AtomicU32; Kind::ALL.len()],
+    alerts: Mutex<BTreeMap<Key, (Alert, Logger)>>,
+    /// By their names, and by the other server, so that those about one do not hide those about another.
+    events: Mutex<BTreeMap<(String, Option<NodeId>), Events>>,
+}
+
+/// A handle of a registry, for the conditions of one group and about one other server.
+#[derive(Clone)]
+pub struct Conditions(Arc<Scope>);
+
+#[derive(Clone)]
+struct Scope {
+    registry: Arc<Registry>,
+    /// `None` for the server as a whole.
+    group: Option<Arc<str>>,
+    server: Option<NodeId>,
+    delay: Option<Duration>,
+    logger: Logger,
+}
+
+impl Conditions {
+    /// Creates a registry.
+    pub fn new(logger: Logger) -> Self {
+        let (counts, alerts, events) = Default::default();
+        let registry = Arc::new(Registry { created: Instant::now(), counts, alerts, events });
+        Self(Arc::new(Scope { registry, group: None, server: None, delay: None, logger }))
+    }
+
+    /// Returns a handle for the conditions of a group.
+    pub fn of_group(&self, name: &str) -> Self {
+        let logger = self.logger();
+        let logger =
+            if name == MAIN_NAME { logger.clone() } else { logger.new(o!("group" => name.to_owned())) };
+        Self(Arc::new(Scope { group: Some(name.into()), logger, ..Scope::clone(&self.0) }))
+    }
+
+    /// Returns a handle for the conditions about another server.
+    pub fn about(&self, server: NodeId) -> Self {
+        Self(Arc::new(Scope { server: Some(server), ..Scope::clone(&self.0) }))
+    }
+
+    /// Returns a handle that logs a condition, or a series of events, only when it has lasted for `delay`.
+    pub fn after(&self, delay: Duration) -> Self {
+        Self(Arc::new(Scope { delay: Some(delay), ..Scope::clone(&self.0) }))
+    }
+
+    /// Returns a handle for the same conditions that logs to `logger`.
+    pub fn with_logger(&self, logger: Logger) -> Self {
+        Self(Arc::new(Scope { logger, ..Scope::clone(&self.0) }))
+    }
+
+    pub fn logger(&self) -> &Logger {
+        &self.0.logger
+    }
+
+    pub fn is_of_named_group(&self) -> bool {
+        self.0.group.as_deref().is_some_and(|name| name != MAIN_NAME)
+    }
+
+    /// Does the work of [`raise`]. Returns whether the caller must log the message.
+    pub fn record(&self, kind: Kind, message: &str) -> bool {
+        let Scope { registry, group, server, delay, logger } = &*self.0;
+        let mut alerts = registry.alerts.lock();
+        let (alert, _) = alerts
+            .entry((group.clone(), kind, *server))
+            .or_insert_with(|| (Alert::default(), logger.clone()));
+        registry.counts[kind as usize].fetch_add(alert.since.is_none().into(), Ordering::Relaxed);
+        message.clone_into(&mut alert.message);
+        alert.raise(registry.created.elapsed(), delay.unwrap_or(kind.definition().delay))
+    }
+
+    /// Does the work of [`event`]. Returns whether the caller must log the event.
+    pub fn count_event(&self, name: &str) -> bool {
+        let (mut all, now) = (self.0.registry.events.lock(), self.0.registry.created.elapsed());
+        let Events { count, series, limit } = all.entry((name.to_owned(), self.0.server)).or_default();
+        *count += 1;
+        *series = (if now < series.1 { series.0 } else { now }, now + FIRST_INTERVAL);
+        now >= series.0 + self.0.delay.unwrap_or_default() && limit.allows(now)
+    }
+
+    /// Raises a condition with this message, or ends it if there is none.
+    pub fn set(&self, kind: Kind, message: Option<String>) {
+        match message {
+            Some(message) => raise!(self, kind, "{message}"),
+            None => drop(self.clear(kind)),
+        }
+    }
+
+    /// Ends a condition. Returns whether it had been logged, and so its end is too.
+    pub fn clear(&self, kind: Kind) -> bool {
+        self.has(kind) && self.end(Some(&self.0.group), true, |key| (key.1, key.2) == (kind, self.0.server))
+    }
+
+    /// Raises the conditions that were `found`, each through its own handle, and ends all others of these kinds. A handle with a
+    /// group ends only conditions of that.
+    pub fn replace(&self, kinds: &[Kind], found: &[(Self, Kind, String)]) {
+        if kinds.iter().any(|kind| self.has(*kind)) {
+            let stay: BTreeSet<Key> =
+                found.iter().map(|(it, kind, _)| (it.0.group.clone(), *kind, it.0.server)).collect();
+            let scope = self.0.group.is_some().then_some(&self.0.group);
+            self.end(scope, true, |key| kinds.contains(&key.1) && !stay.contains(key));
+        }
+        for (conditions, kind, message) in found {
+            debug_assert!(kinds.contains(kind), "{kind} would never end");
+            raise!(conditions, *kind, "{message}");
+        }
+    }
+
+    /// Ends all conditions of the group, or only those about the other server if there is one, because it is gone. Logs nothing.
+    pub fn forget(&self) {
+        self.end(Some(&self.0.group), false, |key| self.0.server.is_none() || key.2 == self.0.server);
+    }
+
+    fn has(&self, kind: Kind) -> bool {
+        self.0.registry.counts[kind as usize].load(Ordering::Relaxed) > 0
+    }
+
+    /// Ends the conditions of a group, or else of all groups, that have `ended`. Returns whether any of them had been logged.
+    fn end(&self, group: Option<&Option<Arc<str>>>, logs: bool, ended: impl Fn(&Key) -> bool) -> bool {
+        let (registry, mut resolved) = (&self.0.registry, Vec::new());
+        let (mut alerts, now) = (registry.alerts.lock(), registry.created.elapsed());
+        let from_group = alerts.range_mut((group.cloned().flatten(), Kind::ALL[0], None)..);
+        for (key, (alert, logger)) in
+            from_group.take_while(|(key, _)| group.is_none_or(|group| key.0 == *group))
+        {
+            if alert.since.is_some() && ended(key) {
+                registry.counts[key.1 as usize].fetch_sub(1, Ordering::Relaxed);
+                resolved.extend(
+                    alert.clear(now).map(|lasted| (key.1, key.2.unwrap_or_default(), lasted, logger.clone())),
+                );
+            }
+        }
+        // Each node without a server has a registry, and even an empty map would keep two kilobytes.
+        if alerts.values().all(|(alert, _)| alert.is_obsolete(now)) {
+            *alerts = BTreeMap::new();
+        } else if group.is_none() {
+            alerts.retain(|_, (alert, _)| !alert.is_obsolete(now));
+        }
+        drop(alerts);
+        for (kind, server, lasted, logger) in resolved.iter().filter(|_| logs) {
+            let text = kind.definition().resolved.replace("{}", &server.to_string());
+            info!(logger, # "resolved", "{text}, after {lasted:.0?}");
+        }
+        !resolved.is_empty()
+    }
+
+    /// Returns the conditions of the server and of the group, the most severe first. A handle without a group returns those
+    /// of all groups.
+    pub fn list(&self) -> Vec<Condition> {
+        let mut shown = self.shown();
+        shown.retain(|it| {
+            self.0.group.as_deref().zip(it.group.as_deref()).is_none_or(|(own, other)| own == other)
+        });
+        // The server, its main group and its metadata are never left out.
+        shown.sort_by_key(|it| (Reverse(it.severity), it.kind, it.is_of_named_group()));
+        let kinds = shown.chunk_by(|one, other| one.kind == other.kind);
+        kinds.flat_map(|alike| alike.iter().take(LISTED_MAX)).cloned().collect()
+    }
+
+    /// Returns the conditions that the status and the metrics show.
+    fn shown(&self) -> Vec<Condition> {
+        let (alerts, now) = (self.0.registry.alerts.lock(), self.0.registry.created.elapsed());
+        let condition = |((group, kind, server), (alert, _)): (&Key, &(Alert, Logger))| {
+            let (severity, lasted_ms) =
+                (kind.definition().severity, millis(now.saturating_sub(alert.since?)));
+            let (group, message) = (group.as_deref().map(str::to_owned), alert.message.clone());
+            let condition = Condition { kind: *kind, severity, group, server: *server, message, lasted_ms };
+            (alert.is_firing || severity == Severity::Critical).then_some(condition)
+        };
+        alerts.iter().filter_map(condition).collect()
+    }
+
+    /// Returns how many groups or peers have each kind of condition now.
+    pub fn counts(&self) -> impl Iterator<Item = (Kind, Severity, u64)> {
+        let shown = self.shown();
+        let count = move |kind: Kind| shown.iter().filter(|it| it.kind == kind).count() as u64;
+        Kind::ALL.iter().map(move |kind| (*kind, kind.definition().severity, count(*kind)))
+    }
+
+    /// Returns how often each event has happened.
+    pub fn event_counts(&self) -> BTreeMap<String, u64> {
+        let mut events = BTreeMap::<String, u64>::new();
+        for ((name, _), Events { count, .. }) in &*self.0.registry.events.lock() {
+            *events.entry(name.clone()).or_default() += count;
+        }
+        events
+    }
+}
+
+impl Condition {
+    /// Returns whether it concerns only a group without which the server still works.
+    pub fn is_of_named_group(&self) -> bool {
+        !matches!(self.group.as_deref(), None | Some(MAIN_NAME | METADATA_NAME))
+    }
+}
+
+impl fmt::Debug for Conditions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.list()).finish()
+    }
+}

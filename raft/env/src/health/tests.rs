@@ -1,0 +1,111 @@
+//! Tests when conditions and events are shown and logged.
+
+use super::*;
+use crate::logging::discard;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the seconds in which there is a warning, for a condition that lasts for all of `seconds`.
+fn warnings(alert: &mut Alert, delay: u32, seconds: std::ops::Range<u32>) -> Vec<u32> {
+    seconds.filter(|second| alert.raise(*second * SECOND, delay * SECOND)).collect()
+}
+
+#[test]
+fn warnings_of_a_state_that_lasts_become_rare() {
+    assert_eq!(warnings(&mut Alert::default(), 0, 5..400), [5, 15, 35, 75, 155, 315]);
+    let in_a_day = warnings(&mut Alert::default(), 0, 0..86_400);
+    assert!((20..=35).contains(&in_a_day.len()), "about one an hour: {in_a_day:?}");
+}
+
+#[test]
+fn the_end_is_logged_once_and_only_after_a_warning() {
+    let mut alert = Alert::default();
+    assert_eq!(warnings(&mut alert, 5, 0..5), [0; 0], "it may be over in a moment");
+    assert_eq!(alert.clear(5 * SECOND), None);
+    assert_eq!(warnings(&mut alert, 5, 10..17), [15]);
+    assert_eq!(alert.clear(17 * SECOND), Some(7 * SECOND));
+    assert_eq!(alert.clear(18 * SECOND), None);
+    assert!(!alert.is_obsolete(26 * SECOND) && alert.is_obsolete(27 * SECOND));
+}
+
+#[test]
+fn a_state_that_comes_and_goes_is_not_warned_of_each_time() {
+    let mut alert = Alert::default();
+    let lines = (0..100).filter(|second| {
+        let now = *second * SECOND;
+        if second % 2 == 0 { alert.raise(now, Duration::ZERO) } else { alert.clear(now).is_some() }
+    });
+    assert_eq!(
+        lines.collect::<Vec<_>>(),
+        [0, 1, 12, 13, 24, 25, 36, 37, 48, 49, 60, 61, 72, 73, 84, 85, 96, 97]
+    );
+    // If the condition then lasts, the next warning comes soon.
+    assert_eq!(warnings(&mut alert, 0, 100..120), [107, 117]);
+}
+
+fn names(conditions: &Conditions) -> Vec<String> {
+    let name = |it: Condition| {
+        let about = it.group.or(it.server.map(|server| server.to_string()));
+        format!("{} {}", it.kind, about.unwrap_or_default()).trim().to_owned()
+    };
+    conditions.list().into_iter().map(name).collect()
+}
+
+#[test]
+fn a_critical_condition_is_shown_at_once_and_first_and_another_one_after_its_delay() {
+    let conditions = Conditions::new(discard());
+    raise!(conditions, Kind::DiskAlmostFull, "");
+    raise!(conditions, Kind::UpgradeDelayed, "");
+    raise!(conditions.after(HOUR), Kind::NoLeader, "");
+    assert_eq!(names(&conditions), ["no_leader", "disk_almost_full"]);
+    assert!(!conditions.clear(Kind::NoLeader), "it was not logged");
+    assert!(conditions.clear(Kind::DiskAlmostFull) && !conditions.clear(Kind::DiskAlmostFull));
+    assert_eq!(names(&conditions), [""; 0]);
+}
+
+#[test]
+fn groups_and_other_servers_have_their_own_conditions() {
+    let server = Conditions::new(discard());
+    let [a, b] = ["a", "b"].map(|name| server.of_group(name));
+    for conditions in [&a, &b, &server.about(NodeId(2)), &server.about(NodeId(3))] {
+        raise!(conditions, Kind::DiskFull, "");
+    }
+    server.about(NodeId(2)).clear(Kind::DiskFull);
+    assert_eq!(names(&a), ["disk_full n3", "disk_full a"]);
+    a.forget();
+    assert_eq!(names(&server), ["disk_full n3", "disk_full b"]);
+}
+
+#[test]
+fn a_new_list_ends_only_the_conditions_of_its_kinds() {
+    let server = Conditions::new(discard());
+    let stalled = |group| (server.of_group(group), Kind::ReplicaStalled, String::new());
+    raise!(server.of_group("a"), Kind::DiskFull, "");
+    server.replace(&[Kind::ReplicaStalled], &[stalled("a"), stalled("b")]);
+    server.replace(&[Kind::ReplicaStalled], &[stalled("b")]);
+    assert_eq!(names(&server), ["disk_full a", "replica_stalled b"]);
+}
+
+#[test]
+fn the_main_group_is_listed_however_many_others_have_the_same_condition() {
+    let server = Conditions::new(discard());
+    for group in (0..100).map(|number| format!("a{number}")).chain([MAIN_NAME.to_owned()]) {
+        raise!(server.of_group(&group), Kind::NoLeader, "");
+    }
+    assert_eq!((names(&server).len(), &names(&server)[0][..]), (LISTED_MAX, "no_leader main"));
+}
+
+#[test]
+fn an_event_is_logged_rarely_and_is_no_condition() {
+    let conditions = Conditions::new(discard());
+    assert_eq!([0; 3].map(|_| conditions.count_event("overloaded")), [true, false, false]);
+    assert!(!conditions.after(HOUR).count_event("unattached"), "it is normal for a moment");
+    assert_eq!(names(&conditions), [""; 0]);
+}
+
+#[test]
+fn a_kind_of_a_later_release_is_understood() {
+    assert_eq!(serde_json::from_str::<Kind>("\"disk_on_fire\"").unwrap(), Kind::Unknown);
+}

@@ -1,0 +1,174 @@
+//! Locks and condition variables, like those of `parking_lot`.
+//!
+//! `tests/exploration/threads/` compiles some files of the library again, with its own version of this module. That
+//! version tries every order in which the threads can run.
+
+use std::time::Duration;
+
+pub use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
+
+use super::{Instant, simulated};
+
+/// A lock that is not poisoned by a panic.
+#[derive(Default, Debug)]
+pub struct Mutex<T: ?Sized>(parking_lot::Mutex<T>);
+
+/// A lock for many readers or one writer.
+#[derive(Default, Debug)]
+pub struct RwLock<T: ?Sized>(parking_lot::RwLock<T>);
+
+/// A condition variable.
+#[derive(Default, Debug)]
+pub struct Condvar(parking_lot::Condvar);
+
+/// On a simulated thread, waits until a lock is free, so that taking it does not block the real thread. No other thread
+/// can take it first, because simulated threads take turns only where they block.
+#[cold]
+fn wait_if_simulated(is_free: &dyn Fn() -> bool) {
+    if let Some(env) = simulated()
+        && !is_free()
+    {
+        env.wait_for_lock(is_free);
+    }
+}
+
+impl<T> Mutex<T> {
+    /// Creates a lock that is free.
+    pub const fn new(value: T) -> Self {
+        Self(parking_lot::Mutex::new(value))
+    }
+}
+
+impl<T: ?Sized> Mutex<T> {
+    /// Waits for the lock, and takes it.
+    #[inline]
+    pub fn lock(&self) -> MutexGuard<'_, T> {
+        if let Some(guard) = self.0.try_lock() {
+            return guard;
+        }
+        wait_if_simulated(&|| !self.0.is_locked());
+        self.0.lock()
+    }
+
+    /// Takes the lock if it is free.
+    #[inline]
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
+        self.0.try_lock()
+    }
+
+    /// Returns the value without locking.
+    pub fn get_mut(&mut self) -> &mut T {
+        self.0.get_mut()
+    }
+}
+
+/// Releases the lock while `body` runs. Use this instead of `MutexGuard::unlocked`, which can block the real thread.
+pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce() -> R) -> R {
+    /// Waits when it is dropped, because the lock is also taken again if `body` unwinds.
+    struct Relock<'a>(&'a dyn Fn() -> bool);
+
+    impl Drop for Relock<'_> {
+        fn drop(&mut self) {
+            wait_if_simulated(self.0);
+        }
+    }
+
+    let mutex = MutexGuard::mutex(guard);
+    MutexGuard::unlocked(guard, || {
+        let _relock = Relock(&|| !mutex.is_locked());
+        body()
+    })
+}
+
+impl<T> RwLock<T> {
+    /// Creates a lock that is free.
+    pub const fn new(value: T) -> Self {
+        Self(parking_lot::RwLock::new(value))
+    }
+}
+
+impl<T: ?Sized> RwLock<T> {
+    /// Waits until there is no writer, and takes the lock for reading.
+    #[inline]
+    pub fn read(&self) -> RwLockReadGuard<'_, T> {
+        if let Some(guard) = self.0.try_read() {
+            return guard;
+        }
+        wait_if_simulated(&|| !self.0.is_locked_exclusive());
+        self.0.read()
+    }
+
+    /// Waits until the lock is free, and takes it for writing.
+    #[inline]
+    pub fn write(&self) -> RwLockWriteGuard<'_, T> {
+        if let Some(guard) = self.0.try_write() {
+            return guard;
+        }
+        wait_if_simulated(&|| !self.0.is_locked());
+        self.0.write()
+    }
+}
+
+impl Condvar {
+    /// Creates a condition variable for which nobody waits.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(parking_lot::Condvar::new())
+    }
+
+    fn key(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
+    /// Wakes one waiting thread.
+    #[inline]
+    pub fn notify_one(&self) {
+        match simulated() {
+            Some(env) => env.wake(self.key(), 1),
+            None => _ = self.0.notify_one(),
+        }
+    }
+
+    /// Wakes all waiting threads.
+    #[inline]
+    pub fn notify_all(&self) {
+        match simulated() {
+            Some(env) => env.wake(self.key(), usize::MAX),
+            None => _ = self.0.notify_all(),
+        }
+    }
+
+    /// Releases the lock until this thread is notified.
+    pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
+        match simulated() {
+            Some(env) => _ = unlocked(guard, || env.wait(self.key(), None)),
+            None => self.0.wait(guard),
+        }
+    }
+
+    /// Releases the lock until this thread is notified, or for `timeout`.
+    /// Returns whether the time has run out.
+    pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> bool {
+        match simulated() {
+            Some(env) => !unlocked(guard, || env.wait(self.key(), Some(timeout))),
+            None => self.0.wait_for(guard, timeout).timed_out(),
+        }
+    }
+
+    /// Waits while `condition` holds, but for `timeout` at most.
+    /// Returns whether the time has run out.
+    pub fn wait_while_for<T: ?Sized>(
+        &self,
+        guard: &mut MutexGuard<'_, T>,
+        mut condition: impl FnMut(&mut T) -> bool,
+        timeout: Duration,
+    ) -> bool {
+        let start = Instant::now();
+        while condition(guard) {
+            if self.wait_for(guard, timeout.saturating_sub(start.elapsed())) {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,173 @@
+//! Threads, like [`std::thread`]. There are no scoped threads, because a simulated thread cannot borrow from another.
+
+use std::{
+    io,
+    num::NonZeroUsize,
+    panic::{AssertUnwindSafe, catch_unwind},
+    thread as real,
+    time::Duration,
+};
+
+pub use std::thread::Result;
+
+use super::{
+    channel::{Receiver, bounded},
+    simulated,
+};
+
+/// Waits for the end of a thread. Dropping it detaches the thread.
+#[derive(Debug)]
+pub struct JoinHandle<T> {
+    thread: Thread,
+    end: End<T>,
+}
+
+/// Waits for the end of a thread when it is dropped, as the end of a [`std::thread::scope`] does.
+#[derive(Debug)]
+pub struct JoinGuard<T>(Option<JoinHandle<T>>);
+
+#[derive(Debug)]
+enum End<T> {
+    Real(real::JoinHandle<T>),
+    Simulated(Receiver<Result<T>>),
+}
+
+/// A handle with which a thread can be woken.
+#[derive(Clone, Debug)]
+pub struct Thread(RealOrSimulated<real::Thread>);
+
+/// Identifies a thread.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ThreadId(RealOrSimulated<real::ThreadId>);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum RealOrSimulated<T> {
+    Real(T),
+    Simulated(u64),
+}
+
+/// Starts a thread. Debuggers and the messages of panics show its name.
+///
+/// # Errors
+/// Returns the error of the operating system.
+pub fn spawn<T: Send + 'static>(
+    name: impl Into<String>,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    // Boxed, so that the code below is compiled once for each type of result, and not for each closure.
+    spawn_boxed(name.into(), Box::new(body))
+}
+
+fn spawn_boxed<T: Send + 'static>(
+    name: String,
+    body: Box<dyn FnOnce() -> T + Send>,
+) -> io::Result<JoinHandle<T>> {
+    let Some(env) = simulated() else {
+        let handle = real::Builder::new().name(name).spawn(body)?;
+        return Ok(JoinHandle {
+            thread: Thread(RealOrSimulated::Real(handle.thread().clone())),
+            end: End::Real(handle),
+        });
+    };
+    let (sender, result) = bounded(1);
+    let id = env.spawn(name, Box::new(move || drop(sender.send(catch_unwind(AssertUnwindSafe(body))))))?;
+    Ok(JoinHandle { thread: Thread(RealOrSimulated::Simulated(id)), end: End::Simulated(result) })
+}
+
+impl<T> JoinHandle<T> {
+    /// Waits for the end of the thread, and returns its result.
+    ///
+    /// # Errors
+    /// Returns the payload of the thread's panic.
+    pub fn join(self) -> Result<T> {
+        match self.end {
+            End::Real(handle) => handle.join(),
+            End::Simulated(result) => result.recv().unwrap_or_else(|never_ran| Err(Box::new(never_ran))),
+        }
+    }
+
+    /// Returns the thread.
+    #[must_use]
+    pub fn thread(&self) -> &Thread {
+        &self.thread
+    }
+}
+
+impl<T> JoinGuard<T> {
+    pub fn new(handle: JoinHandle<T>) -> Self {
+        Self(Some(handle))
+    }
+
+    /// Waits for the end of the thread, and returns its result, or `None` if it has panicked.
+    pub fn join(mut self) -> Option<T> {
+        self.0.take()?.join().ok()
+    }
+}
+
+impl<T> Drop for JoinGuard<T> {
+    fn drop(&mut self) {
+        let _ended = self.0.take().map(JoinHandle::join);
+    }
+}
+
+impl Thread {
+    /// Returns the id of the thread.
+    #[must_use]
+    pub fn id(&self) -> ThreadId {
+        ThreadId(match &self.0 {
+            RealOrSimulated::Real(thread) => RealOrSimulated::Real(thread.id()),
+            RealOrSimulated::Simulated(id) => RealOrSimulated::Simulated(*id),
+        })
+    }
+
+    /// Ends the thread's current or next call of [`park_timeout`].
+    pub fn unpark(&self) {
+        match (&self.0, simulated()) {
+            (RealOrSimulated::Real(thread), _) => thread.unpark(),
+            (RealOrSimulated::Simulated(id), Some(env)) => env.unpark(*id),
+            (RealOrSimulated::Simulated(_), None) => {}
+        }
+    }
+}
+
+/// Returns the running thread.
+#[must_use]
+pub fn current() -> Thread {
+    Thread(match simulated() {
+        Some(env) => RealOrSimulated::Simulated(env.current_thread()),
+        None => RealOrSimulated::Real(real::current()),
+    })
+}
+
+/// Blocks for at least `duration`.
+pub fn sleep(duration: Duration) {
+    match simulated() {
+        Some(env) => env.sleep(duration),
+        None => real::sleep(duration),
+    }
+}
+
+/// Blocks until the thread is [unparked](Thread::unpark), or for `timeout`. It may also return earlier.
+pub fn park_timeout(timeout: Duration) {
+    match simulated() {
+        Some(env) => env.park(Some(timeout)),
+        None => real::park_timeout(timeout),
+    }
+}
+
+/// Returns whether the running thread is unwinding because of a panic.
+#[must_use]
+pub fn panicking() -> bool {
+    real::panicking() && simulated().is_none_or(|env| env.panicking())
+}
+
+/// Returns the number of processors that this process can use.
+///
+/// # Errors
+/// Fails if the operating system does not tell.
+pub fn available_parallelism() -> io::Result<NonZeroUsize> {
+    match simulated() {
+        Some(env) => Ok(NonZeroUsize::new(env.processors()).unwrap_or(NonZeroUsize::MIN)),
+        None => real::available_parallelism(),
+    }
+}

@@ -1,0 +1,44 @@
+//! The files of a system other than Unix. Nobody has checked when they are durable, so they are refused.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use crate::{File, FileSystem, LocalFileSystem, OpenMode};
+
+fn refuse<T>() -> io::Result<T> {
+    let advice =
+        "durable files need a Unix system: keep the log in memory, or supply a `FileSystem` of your own";
+    Err(io::Error::new(io::ErrorKind::Unsupported, advice))
+}
+
+impl FileSystem for LocalFileSystem {
+    fn create_directories(&self, _: &Path) -> io::Result<()> {
+        refuse()
+    }
+
+    fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
+        refuse()
+    }
+
+    fn open(&self, _: &Path, _: OpenMode) -> io::Result<Box<dyn File>> {
+        refuse()
+    }
+
+    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+        refuse()
+    }
+
+    fn remove(&self, _: &Path) -> io::Result<()> {
+        refuse()
+    }
+
+    fn sync_directory(&self, _: &Path) -> io::Result<()> {
+        refuse()
+    }
+
+    fn lock(&self, _: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        refuse()
+    }
+}

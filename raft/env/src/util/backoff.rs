@@ -1,0 +1,81 @@
+//! Exponential backoff with jitter.
+
+use std::time::Duration;
+
+use rand::{Rng, SeedableRng};
+use rand_pcg::Pcg32;
+
+/// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit, and is
+/// drawn at random from the upper half of its range. So nodes that lost their connection at the same moment do not all
+/// reconnect at the same moment.
+#[derive(Clone)]
+pub struct Backoff {
+    min: Duration,
+    max: Duration,
+    next: Duration,
+    random: Pcg32,
+}
+
+/// The first and the longest pause between the attempts of a client's request. The first is shorter than an election, and long
+/// enough for a short overload to pass.
+pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+
+impl Default for Backoff {
+    /// Returns the [pauses of a client's request](RETRY_PAUSE), with a random seed.
+    fn default() -> Self {
+        Self::new(RETRY_PAUSE.0, RETRY_PAUSE.1, crate::random_u64())
+    }
+}
+
+impl Backoff {
+    pub fn new(min: Duration, max: Duration, seed: u64) -> Self {
+        Self { min, max, next: min, random: Pcg32::seed_from_u64(seed) }
+    }
+
+    /// Returns how long to wait before the next attempt.
+    pub fn next(&mut self) -> Duration {
+        let span = self.next;
+        self.next = span.saturating_mul(2).min(self.max);
+        let seconds = span.as_secs_f64() * self.random.random_range(0.5..=1.0);
+        Duration::try_from_secs_f64(seconds).unwrap_or(span)
+    }
+
+    /// Begins again with the shortest pause. Call this when an attempt has succeeded.
+    pub fn reset(&mut self) {
+        self.restart_at(self.min);
+    }
+
+    /// Begins again with a pause of up to `pause`.
+    pub fn restart_at(&mut self, pause: Duration) {
+        self.next = pause;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIN: Duration = Duration::from_millis(10);
+    const MAX: Duration = Duration::from_millis(100);
+
+    #[test]
+    fn waits_double_up_to_the_limit_and_begin_anew_after_success() {
+        let mut backoff = Backoff::new(MIN, MAX, 1);
+        for span in [10, 20, 40, 80, 100, 100].map(Duration::from_millis) {
+            let wait = backoff.next();
+            assert!(wait >= span / 2 && wait <= span, "{wait:?} is not in the upper half of {span:?}");
+        }
+        backoff.reset();
+        assert!(backoff.next() <= MIN);
+    }
+
+    #[test]
+    fn the_seed_decides_and_two_seeds_part() {
+        let waits = |seed| {
+            let mut backoff = Backoff::new(MIN, MAX, seed);
+            std::array::from_fn::<_, 8, _>(|_| backoff.next())
+        };
+        assert_eq!(waits(7), waits(7));
+        assert_ne!(waits(7), waits(8));
+    }
+}

@@ -1,0 +1,143 @@
+//! Threads for work that may take long: making snapshots, and reading in the background.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use crate::{
+    sync::{Condvar, Mutex},
+    thread,
+};
+
+/// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
+/// would be too many.
+pub struct BlockingPool {
+    /// The name of the threads.
+    name: String,
+    max_threads: usize,
+    /// How long a thread waits for another task before it ends.
+    keep_alive: Duration,
+    state: Mutex<State>,
+    has_task: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// By their numbers, so the oldest is first.
+    waiting: BTreeMap<u64, Task>,
+    threads: usize,
+    /// The number of threads that run a task.
+    busy: usize,
+    /// The number of tasks so far.
+    count: u64,
+}
+
+type Task = Box<dyn FnOnce() + Send>;
+
+impl BlockingPool {
+    pub fn new(name: String, max_threads: usize) -> Arc<Self> {
+        Self::with_keep_alive(name, max_threads, Duration::ZERO)
+    }
+
+    /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they end.
+    pub fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
+        Arc::new(Self { name, max_threads, keep_alive, state: Mutex::default(), has_task: Condvar::new() })
+    }
+
+    /// Returns the number of tasks that run or wait for a thread.
+    pub fn tasks(&self) -> usize {
+        let state = self.state.lock();
+        state.busy + state.waiting.len()
+    }
+
+    /// Runs a task, and returns its number. If all threads are busy, it has to wait for earlier ones.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread. The task is then not run.
+    pub fn run(self: &Arc<Self>, task: Task) -> io::Result<u64> {
+        let mut state = self.state.lock();
+        if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
+            let own = Arc::clone(self);
+            let started = thread::spawn(self.name.clone(), move || own.work());
+            match started {
+                Ok(_) => state.threads += 1,
+                // One of the running threads will take the task.
+                Err(_) if state.threads > 0 => {}
+                Err(error) => return Err(error),
+            }
+        }
+        state.count += 1;
+        let number = state.count;
+        state.waiting.insert(number, task);
+        drop(state);
+        self.has_task.notify_one();
+        Ok(number)
+    }
+
+    /// Cancels the task with this number, unless it has begun.
+    pub fn cancel(&self, number: u64) {
+        let called_off = self.state.lock().waiting.remove(&number);
+        // Drop this after the lock is released.
+        drop(called_off);
+    }
+
+    fn work(&self) {
+        let mut state = self.state.lock();
+        loop {
+            if state.waiting.is_empty() && !self.keep_alive.is_zero() {
+                self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
+            }
+            let Some((_, task)) = state.waiting.pop_first() else {
+                state.threads -= 1;
+                return;
+            };
+            state.busy += 1;
+            drop(state);
+            // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
+            let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
+            state = self.state.lock();
+            state.busy -= 1;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use crossbeam_channel::bounded;
+
+    use super::*;
+
+    #[test]
+    fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
+        let pool = BlockingPool::new("test".to_owned(), 2);
+        let [running, most, done] = [0; 3].map(|_| Arc::new(AtomicUsize::new(0)));
+        let task = |number: usize| {
+            let [running, most, done] = [&running, &most, &done].map(Arc::clone);
+            pool.run(Box::new(move || {
+                most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                thread::sleep(Duration::from_micros(100));
+                running.fetch_sub(1, Ordering::SeqCst);
+                done.fetch_add(1, Ordering::SeqCst);
+                assert!(!number.is_multiple_of(10), "a mistake ends only itself");
+            }))
+        };
+        (0..100).for_each(|number| _ = task(number).unwrap());
+        while pool.state.lock().threads > 0 {
+            std::thread::yield_now();
+        }
+        assert_eq!(done.load(Ordering::SeqCst), 100);
+        assert!(most.load(Ordering::SeqCst) <= 2);
+    }
+
+    #[test]
+    fn what_is_called_off_before_it_has_begun_ends_at_once() {
+        let pool = BlockingPool::new("test".to_owned(), 1);
+        let (go_on, may_go_on) = bounded::<()>(0);
+        pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();
+        let held = Arc::new(());
+        let own = Arc::clone(&held);
+        pool.cancel(pool.run(Box::new(move || drop(own))).unwrap());
+        assert_eq!((Arc::strong_count(&held), pool.tasks()), (1, 1));
+        drop(go_on);
+    }
+}

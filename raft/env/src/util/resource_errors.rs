@@ -1,0 +1,60 @@
+//! Shortages of the operating system: room on a disk, file descriptors, or memory.
+//!
+//! A call that fails because of a shortage has changed nothing, and it does not mean that a device is broken. So it
+//! makes sense to wait and try again.
+
+use std::{
+    error::Error,
+    io::{self, ErrorKind},
+};
+
+use crate::is_out_of_descriptors;
+
+/// Returns whether a call failed only because of a shortage, so that it may succeed later.
+pub fn is_shortage(error: &io::Error) -> bool {
+    let is_full = matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge | ErrorKind::OutOfMemory
+    );
+    is_full || lacks_descriptor(error)
+}
+
+/// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
+pub fn is_damage(error: &io::Error) -> bool {
+    !is_shortage(error) && error.kind() != ErrorKind::PermissionDenied
+}
+
+/// Returns whether a call failed because the process or the system has no free file descriptor.
+pub fn lacks_descriptor(error: &io::Error) -> bool {
+    // `ErrorKind` has no name for this, so an error that adds the file's name has it only as its source.
+    is_out_of_descriptors(error)
+        || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lack_of_descriptors_is_found_behind_the_name_of_a_file() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("cannot open a file")]
+        struct Named(#[source] io::Error);
+        let named = |number: rustix::io::Errno| io::Error::other(Named(number.into()));
+        assert!(is_shortage(&named(rustix::io::Errno::MFILE)));
+        assert!(!is_shortage(&named(rustix::io::Errno::IO)));
+    }
+
+    #[test]
+    fn what_passes_is_told_from_what_is_broken() {
+        for passing in [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE] {
+            assert!(is_out_of_descriptors(&passing.into()), "{passing}");
+        }
+        for passing in [rustix::io::Errno::NOSPC, rustix::io::Errno::NOMEM, rustix::io::Errno::DQUOT] {
+            assert!(is_shortage(&passing.into()), "{passing}");
+        }
+        for broken in [rustix::io::Errno::IO, rustix::io::Errno::ROFS, rustix::io::Errno::ACCESS] {
+            assert!(!is_shortage(&broken.into()), "{broken}");
+        }
+    }
+}

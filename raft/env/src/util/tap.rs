@@ -1,0 +1,20 @@
+//! A writer that lets its owner see the bytes that pass through it.
+
+use std::io::{self, Write};
+
+/// Writes to `output`, and then passes the bytes that it has accepted to `on_written`. If that fails, so does the write.
+pub struct Tap<'a, F> {
+    pub output: &'a mut dyn Write,
+    pub on_written: F,
+}
+
+impl<F: FnMut(&[u8]) -> io::Result<()>> Write for Tap<'_, F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.output.write(bytes)?;
+        (self.on_written)(&bytes[..written]).map(|()| written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}

@@ -1,0 +1,78 @@
+//! Lists every entry of a log with its place, so that the simulator can aim its damage, and knows which copies are left.
+
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+use super::recovery::{Listing, Reading, Replay};
+use crate::{
+    consensus::{EntryId, LogIndex},
+    env::FileSystem,
+    error::OpenError,
+    group::GroupId,
+    groups::GroupLog,
+    inspect::GroupReport,
+    options::OnDamage,
+};
+
+/// What a server would find in its log if it started now.
+#[derive(Clone, Debug)]
+pub struct LogContents {
+    /// The groups.
+    pub groups: BTreeMap<GroupId, GroupContents>,
+    /// Whether a copy of a header or of a record is lost.
+    pub has_lost_copies: bool,
+    /// The last segment, and the end of its last write in the index zone and in the data zone.
+    pub end: (PathBuf, [u64; 2]),
+}
+
+/// One group in [`LogContents`].
+#[derive(Clone, Debug)]
+pub struct GroupContents {
+    /// What an inspection shows.
+    pub report: GroupReport,
+    /// The entries, in order.
+    pub entries: Vec<StoredEntry>,
+}
+
+/// One entry in [`GroupContents`].
+#[derive(Clone, Debug)]
+pub struct StoredEntry {
+    /// Its index and its term.
+    pub id: EntryId,
+    /// Its segment and its bytes there, or `None` if it is damaged.
+    pub place: Option<(PathBuf, Range<u64>)>,
+}
+
+impl LogContents {
+    /// Reads the log in `directory` without changing it.
+    ///
+    /// # Errors
+    /// Returns the error with which a server would fail to open the log.
+    pub fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
+        let listing = Listing::read(files, directory)?;
+        let mut found = Replay::read(files, &listing, Reading::READ_ONLY, &mut |_, _| {})?;
+        found.check(files, directory, OnDamage::Repair)?;
+        Ok(Self {
+            groups: found.groups.iter().map(|log| (log.id, GroupContents::of(log))).collect(),
+            has_lost_copies: found.needed().any(|findings| findings.has_lost_copies),
+            end: found.end().map(|(last, end)| (last.segment.path.clone(), end.both())).unwrap_or_default(),
+        })
+    }
+}
+
+impl GroupContents {
+    fn of(log: &GroupLog) -> Self {
+        let report = GroupReport::of(log);
+        let state = log.state.read();
+        let entry = |index| {
+            let place = state.place(index).filter(|_| !state.damaged.contains_key(&index));
+            let place =
+                place.map(|(segment, position)| (segment.path.clone(), position.offset()..position.end()));
+            Some(StoredEntry { id: EntryId { index, term: state.term(index).ok()? }, place })
+        };
+        Self { entries: (report.first.0..).map(LogIndex).map_while(entry).collect(), report }
+    }
+}

@@ -1,0 +1,215 @@
+//! The log of a server, with methods to create, open and remove its groups.
+
+use std::{path::Path, sync::Arc};
+
+use super::{
+    disk_storage::DiskStorage,
+    error::{Damage, OpenError},
+    format::record::{Change, Frame, GroupFrame, Mark},
+    groups::GroupLog,
+    log_state::LogState,
+    writer::{LogWriter, open_log::OpenLog, require},
+};
+use crate::{
+    consensus::{HardState, Membership, NodeId, StorageError},
+    group::GroupId,
+};
+
+/// The log of a server, which all its groups share. It needs a directory of its own. See the [module](super) for how it
+/// works.
+///
+/// Clones refer to the same log. The log is closed when all clones, and the [`DiskStorage`]s of all groups, have been
+/// dropped.
+///
+/// ```
+/// use quorate_log::{DiskLog, DiskOptions, GroupId, consensus::{Membership, NodeId}, logging};
+///
+/// # let directory = std::env::temp_dir().join(format!("disk_log_example-{}", std::process::id()));
+/// let log = DiskLog::open(&directory, DiskOptions::default(), logging::discard())?;
+/// let members = Membership::of_voters([1, 2, 3].map(NodeId));
+/// let tasks = log.group(GroupId(1), NodeId(1), members.clone())?;
+/// let payments = log.group(GroupId(2), NodeId(1), members)?;
+/// # drop((tasks, payments, log));
+/// # std::fs::remove_dir_all(&directory)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct DiskLog {
+    pub(super) open: Arc<OpenLog>,
+}
+
+/// The size of a log, and the room for it.
+#[derive(Clone, Copy, Default)]
+pub struct Room {
+    /// The size of the entries and snapshots.
+    pub used_bytes: u64,
+    /// The size of the files, which are created with their full size in advance.
+    pub allocated_bytes: u64,
+    /// The free space on its disk, if the file system tells it.
+    pub free_bytes: Option<u64>,
+}
+
+impl DiskLog {
+    /// Returns the id of this log, a random number that was chosen when the log was created. If a server's log has a
+    /// different id than before, the server has lost its disk.
+    #[must_use]
+    pub fn incarnation(&self) -> u64 {
+        self.open.shared.log
+    }
+
+    /// Measures the log and its disk, and warns if that is almost full. A disk that hangs blocks this.
+    #[doc(hidden)]
+    pub fn room(&self) -> Option<Room> {
+        let (unused_bytes, segment_bytes) = {
+            let writer = self.open.writer().ok()?;
+            (writer.staged.free_bytes() + writer.background.spare_bytes(), writer.background.segment_bytes())
+        };
+        let shared = &self.open.shared;
+        let (allocated_bytes, free_bytes) =
+            (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes));
+        Some(Room { used_bytes: allocated_bytes.saturating_sub(unused_bytes), allocated_bytes, free_bytes })
+    }
+
+    /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write that is in progress.
+    #[doc(hidden)]
+    pub fn check(&self) -> Result<(), StorageError> {
+        let writer = self.open.writer()?;
+        Ok(writer
+            .segments
+            .iter()
+            .try_for_each(|segment| segment.check_name())
+            .map_err(|error| self.open.shared.fail(error))?)
+    }
+
+    /// Stops all further writes, because a file is gone without which the log cannot be used after a restart.
+    #[doc(hidden)]
+    pub fn fail_without(&self, path: &Path) -> StorageError {
+        self.open.shared.fail(OpenError::Gone(path.to_owned())).into()
+    }
+
+    /// Returns the ids of all groups in the log, in ascending order.
+    ///
+    /// # Errors
+    /// Returns a [`StorageError`] if an earlier write has failed.
+    pub fn groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(self.open.writer()?.groups.iter().map(|log| log.id).collect())
+    }
+
+    /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
+    /// A program with only one group uses [`GroupId::DEFAULT`].
+    ///
+    /// `initial` is the membership with which the group was created, and all of these first members must be given the same
+    /// one. A node that joins later passes `Membership::default()`, and [learns the members from the log](crate::consensus::RawNode::new).
+    /// If the log already contains the group, `initial` is ignored.
+    ///
+    /// A new group becomes durable with its first write. If the log contains an earlier replica of the group, that
+    /// replica is removed first.
+    ///
+    /// # Errors
+    /// Returns
+    ///
+    /// - [`OpenError::GroupRemoved`] if this replica, or a later one, was [removed](Self::remove_group) from this log.
+    ///   It must not vote again, because it no longer knows its earlier votes.
+    /// - [`OpenError::OtherServer`] if the log belongs to another server.
+    /// - [`OpenError::GroupInUse`] if the group is already open.
+    /// - [`OpenError::Io`] if the log cannot be written.
+    pub fn group(
+        &self,
+        group: GroupId,
+        replica: NodeId,
+        initial: Membership,
+    ) -> Result<DiskStorage, OpenError> {
+        let failed = |error| OpenError::from_storage(&self.open.shared.directory, error);
+        let mut writer = self.open.writer().map_err(failed)?;
+        let held = writer.groups.get(group).map(Arc::clone);
+        if held.as_ref().is_some_and(|log| log.is_open()) {
+            return Err(OpenError::GroupInUse(group));
+        }
+        let held_replica = held.as_ref().and_then(|log| log.state.read().mark.replica);
+        if let Some(held) = held_replica.filter(|held| !is_same_server(group, *held, replica)) {
+            return Err(OpenError::OtherServer { group, held, replica });
+        }
+        if writer.groups.removed(group) >= Some(replica) || held_replica > Some(replica) {
+            return Err(OpenError::GroupRemoved { group, replica });
+        }
+        let earlier = held_replica.filter(|held| *held < replica);
+        if let Some(earlier) = earlier {
+            remove(&mut writer, group, earlier).map_err(failed)?;
+        }
+        let log = match held.filter(|_| earlier.is_none()) {
+            Some(log) if log.state.read().is_damaged() => {
+                return Err(Damage::new(
+                    &self.open.shared.directory,
+                    0,
+                    format!("{group} is not repaired yet"),
+                )
+                .into());
+            }
+            Some(log) => {
+                if writer.staged.has(group) {
+                    // An earlier `DiskStorage` of this group has staged data that is not written yet. The new one must
+                    // start after it.
+                    writer.flush().map_err(failed)?;
+                }
+                log
+            }
+            None => {
+                let mark = Mark { replica: Some(replica), membership: initial, ..Mark::default() };
+                begin(&mut writer, group, mark).map_err(failed)?
+            }
+        };
+        log.usage.lock().is_open = true;
+        drop(writer);
+        Ok(DiskStorage::new(Arc::clone(&self.open), log))
+    }
+
+    /// Removes a replica with its entries and snapshots, and leaves a permanent record of that. This replica, and
+    /// earlier ones, cannot be created again, because they would not remember their votes. A later replica of the group
+    /// can be.
+    ///
+    /// Does nothing if the replica was already removed, or if the log contains a later one.
+    ///
+    /// # Errors
+    /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns
+    /// [`StorageError::Io`] if the group is in use, so drop its [`DiskStorage`] first. [`GroupId::DEFAULT`] cannot be
+    /// removed. To remove it, delete the log's directory.
+    pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
+        let mut writer = self.open.writer()?;
+        let held = writer.groups.get(group);
+        let held_replica = held.and_then(|log| log.state.read().mark.replica);
+        let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
+        require(group != GroupId::DEFAULT, refusal)?;
+        let refusal = "this group is in use: stop its node before you remove it";
+        require(held.is_none_or(|log| !log.is_open()), refusal)?;
+        let refusal = "this log belongs to another server: start each server with its own directory";
+        require(held_replica.is_none_or(|held| is_same_server(group, held, replica)), refusal)?;
+        if held_replica > Some(replica) || writer.groups.removed(group) >= Some(replica) {
+            return Ok(());
+        }
+        remove(&mut writer, group, replica)
+    }
+}
+
+fn is_same_server(group: GroupId, one: NodeId, other: NodeId) -> bool {
+    group.server_of(one) == group.server_of(other)
+}
+
+/// Creates a group. It becomes durable with the next flush.
+fn begin(writer: &mut LogWriter, group: GroupId, mark: Mark) -> Result<Arc<GroupLog>, StorageError> {
+    writer.collect_garbage(0)?;
+    writer.stage(
+        GroupFrame::new(group, HardState::default(), Change::Install(mark.clone())),
+        std::iter::empty(),
+    )?;
+    Ok(writer.groups.insert(group, LogState::new(mark)))
+}
+
+/// Removes a replica and all earlier ones. The removal is durable when this function returns.
+fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
+    let log = writer.groups.get(group).map(Arc::clone);
+    writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
+    if let Some(log) = log {
+        writer.background.remove_snapshots(group, log.take_snapshots());
+    }
+    Ok(())
+}

@@ -1,0 +1,232 @@
+//! Reads entries from the segments, and verifies the checksum of each.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+
+use super::{
+    error::Damage,
+    format::{codec::to_usize, entry::Position},
+    groups::GroupLog,
+    log_state::LogState,
+    options::OnDamage,
+    segment::Segment,
+    shared::Shared,
+    summary::LogSummary,
+};
+use crate::{
+    consensus::{
+        Entries, Entry, EntryId, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term,
+    },
+    group::GroupId,
+    util::resource_errors::is_shortage,
+};
+
+/// Reads the durable data of one group in a [`DiskLog`](super::DiskLog). Clones read the same group.
+#[derive(Clone)]
+pub struct DiskReader {
+    pub(super) shared: Arc<Shared>,
+    pub(super) group: Arc<GroupLog>,
+}
+
+/// Entries of one segment that lie close together, so that one system call can read all of them.
+struct ReadRange {
+    segment: Arc<Segment>,
+    entries: Vec<(EntryId, Position)>,
+}
+
+impl DiskReader {
+    /// Returns the durable hard state.
+    #[must_use]
+    pub fn hard_state(&self) -> HardState {
+        self.group.state.read().hard_state
+    }
+
+    /// Returns the snapshot before the current one, if its file can be opened.
+    #[doc(hidden)]
+    pub fn previous_snapshot(&self) -> Option<Snapshot> {
+        let current = self.group.state.read().mark.snapshot;
+        self.open_snapshot(self.group.snapshot_before(current.index)?).ok()
+    }
+
+    #[doc(hidden)]
+    pub fn summary(&self) -> LogSummary {
+        LogSummary::of(&self.group.state.read())
+    }
+
+    /// Returns whether the group is open, so that a node may be running with it.
+    #[doc(hidden)]
+    pub fn is_open(&self) -> bool {
+        self.group.is_open()
+    }
+
+    /// Reads the damaged entries again, in case the error was temporary.
+    #[doc(hidden)]
+    pub fn read_damaged_again(&self) {
+        let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
+        damaged.into_iter().for_each(|index| self.read_again(index));
+    }
+
+    /// Finds out whether the entry at `index` can be read now.
+    pub(super) fn read_again(&self, index: LogIndex) {
+        let state = self.group.state.read();
+        if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index)) {
+            let segment = Arc::clone(segment);
+            drop(state);
+            self.read_single(&segment, EntryId { term, index }, position);
+        }
+    }
+
+    /// Reads the ranges, of which the first begins with the entry `first`. If the log is repaired, stops before a damaged entry.
+    fn read(&self, first: LogIndex, ranges: &[ReadRange]) -> Result<Entries, StorageError> {
+        let mut entries = Vec::new();
+        for range in ranges {
+            let before = entries.len();
+            let Err(error) = range.read(self.group.id, &mut entries) else { continue };
+            if self.shared.on_damage == OnDamage::Refuse || is_shortage(&error) {
+                return Err(error.into());
+            }
+            let rest = range.entries.iter().skip(entries.len() - before);
+            let mut rest = rest.map(|(id, position)| self.read_single(&range.segment, *id, *position));
+            entries.extend(rest.by_ref().map_while(|entry| entry));
+            if entries.len() < before + range.entries.len() {
+                // A bad page damages several entries. Find all of them, so that they are repaired together.
+                rest.find(Option::is_some);
+                break;
+            }
+        }
+        if entries.is_empty() && self.shared.on_damage == OnDamage::Repair {
+            return Err(StorageError::Damaged(first));
+        }
+        Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
+    }
+
+    /// Reads one entry, and records whether it is damaged.
+    pub(super) fn read_single(
+        &self,
+        segment: &Arc<Segment>,
+        id: EntryId,
+        position: Position,
+    ) -> Option<Entry> {
+        let (range, mut entries) =
+            (ReadRange { segment: Arc::clone(segment), entries: vec![(id, position)] }, Vec::new());
+        let is_readable = range.read(self.group.id, &mut entries).is_ok();
+        if self.group.state.write().set_readable(id.index, (segment, position), is_readable) {
+            segment.is_suspect.store(true, Ordering::Release);
+            self.shared.may_be_damaged.store(true, Ordering::Release);
+        }
+        entries.pop()
+    }
+}
+
+impl Storage for DiskReader {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
+        let state = self.group.state.read();
+        let membership = state.mark.membership.clone();
+        Ok(RaftState { hard_state: state.hard_state, snapshot_index: state.mark.snapshot.index, membership })
+    }
+
+    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
+        let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
+        // The files are read without holding the lock. This is safe, because a segment that a `ReadRange` refers to may
+        // be deleted, but is not reused for new data.
+        self.read(first, &read_ranges)
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.group.state.read().term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        Ok(self.group.state.read().base().index.next())
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        Ok(self.group.state.read().last_id().index)
+    }
+
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let snapshot = self.current_snapshot();
+        let state = self.group.state.read();
+        if state.is_snapshot_damaged() {
+            Err(StorageError::Damaged(state.mark.snapshot.index))
+        } else {
+            snapshot
+        }
+    }
+}
+
+/// Returns where to read the entries from `first` to `last`. Stops before a damaged entry, and before the total size
+/// exceeds `max_bytes`, unless that is the first entry.
+fn read_ranges(
+    state: &LogState,
+    first: LogIndex,
+    last: LogIndex,
+    max_bytes: usize,
+) -> Result<Vec<ReadRange>, StorageError> {
+    if first <= state.base().index {
+        return Err(StorageError::Compacted(first));
+    }
+    if first > state.last_id().index {
+        return Err(StorageError::Unavailable(first));
+    }
+    let damaged = state.damaged.range(first..).next().map(|(index, _)| index.previous());
+    let last = last.min(damaged.unwrap_or(state.last_id().index));
+    let (mut next, mut bytes, mut ranges) = (first, 0_usize, Vec::<ReadRange>::new());
+    while let Some((segment, positions)) = state.positions(next) {
+        for &position in positions {
+            bytes = bytes.saturating_add(position.payload as usize + Entry::OVERHEAD);
+            if next > last || (bytes > max_bytes && next != first) {
+                return Ok(ranges);
+            }
+            let entry = (EntryId { index: next, term: state.term(next)? }, position);
+            match ranges.last_mut() {
+                Some(range) if range.reaches(segment, position) => range.entries.push(entry),
+                _ => ranges.push(ReadRange { segment: Arc::clone(segment), entries: vec![entry] }),
+            }
+            next = next.next();
+        }
+    }
+    Ok(ranges)
+}
+
+impl ReadRange {
+    /// The maximum distance between two entries of a range. If the gap is larger, a second read is cheaper than reading the
+    /// data in between.
+    const GAP_BYTES_MAX: u64 = 4 << 10;
+
+    /// Returns whether the entry at this place follows the range closely enough.
+    fn reaches(&self, segment: &Arc<Segment>, position: Position) -> bool {
+        let gap = self.extent().and_then(|(_, end)| position.offset().checked_sub(end));
+        Arc::ptr_eq(&self.segment, segment) && gap.is_some_and(|gap| gap <= Self::GAP_BYTES_MAX)
+    }
+
+    /// Returns the offsets of the beginning and the end.
+    fn extent(&self) -> Option<(u64, u64)> {
+        Some((self.entries.first()?.1.offset(), self.entries.last()?.1.end()))
+    }
+
+    fn read(&self, group: GroupId, entries: &mut Vec<Entry>) -> io::Result<()> {
+        let Some((start, end)) = self.extent() else { return Ok(()) };
+        let (mut buffer, path) = (vec![0; to_usize(end - start)], &self.segment.path);
+        self.segment.file.read_exact_at(&mut buffer, start).map_err(|error| {
+            io::Error::new(error.kind(), format!("cannot read {} at offset {start}: {error}", path.display()))
+        })?;
+        let buffer = Bytes::from(buffer);
+        for &(id, position) in &self.entries {
+            let bytes = buffer.slice(to_usize(position.offset() - start)..to_usize(position.end() - start));
+            let damaged = || {
+                Damage::new(
+                    path,
+                    position.offset(),
+                    format!("entry {} does not match its checksum", id.index),
+                )
+            };
+            entries.push(self.segment.codec(group).decode(id, &bytes).ok_or_else(damaged)?);
+        }
+        Ok(())
+    }
+}

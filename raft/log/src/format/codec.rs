@@ -1,0 +1,134 @@
+//! Checksums, the encoding of values, and the header with which each file begins.
+
+use std::{io, path::Path};
+
+use postcard::ser_flavors::Size;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    env::File,
+    error::{Damage, IoContext as _, OpenError},
+};
+
+/// The size of a page in the kernel's cache, in bytes.
+pub(crate) const PAGE: u64 = 4096;
+
+/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds without
+/// optimization.
+pub(crate) const ZEROS: &[u8] = &[0; to_usize(PAGE)];
+
+/// Converts the size of something that is in memory, or is limited to 4 GiB.
+#[expect(clippy::cast_possible_truncation, reason = "such a size fits")]
+pub(crate) const fn to_usize(bytes: u64) -> usize {
+    bytes as usize
+}
+
+/// Returns the checksum of `bytes`, starting from `seed`.
+pub fn checksum(seed: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(seed);
+    hasher.update(bytes);
+    hasher.finalize()
+}
+
+/// Returns a seed of checksums that depends on `numbers`. So bytes are invalid in any other place than their own.
+pub(crate) fn seed<const N: usize>(from: u32, numbers: [u64; N]) -> u32 {
+    checksum(from, numbers.map(u64::to_le_bytes).as_flattened())
+}
+
+/// Returns the little-endian integers at the beginning of `bytes`, or `None` if there are too few.
+pub(crate) fn integers<const N: usize>(bytes: &[u8]) -> Option<[u32; N]> {
+    Some(bytes.as_chunks().0.first_chunk::<N>()?.map(u32::from_le_bytes))
+}
+
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> u64 {
+    postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default() as u64
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![0; to_usize(encoded_bytes(value))];
+    let is_encoded = postcard::to_slice(value, &mut bytes).is_ok();
+    assert!(is_encoded, "the types of the log contain only what postcard can encode");
+    bytes
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+}
+
+/// A type of file. Its header is `magic version length checksum value`. The checksum begins with the version, so that damage
+/// is not taken for another format.
+pub(crate) struct FileType {
+    pub(crate) magic: [u8; 8],
+    pub(crate) version: u32,
+}
+
+impl FileType {
+    const PREFIX_BYTES: u32 = 20;
+    /// This is enough for more members than any cluster has.
+    const VALUE_BYTES_MAX: u32 = 1 << 20;
+
+    pub(crate) fn encode_header(&self, value: &impl Serialize) -> Vec<u8> {
+        let value = encode(value);
+        let fields =
+            [self.version, u32::try_from(value.len()).unwrap_or(u32::MAX), checksum(self.version, &value)];
+        [&self.magic, fields.map(u32::to_le_bytes).as_flattened(), &value].concat()
+    }
+
+    /// Reads the header at `offset`. Returns its value and its end.
+    pub(crate) fn read_header<T: DeserializeOwned>(
+        &self,
+        file: &dyn File,
+        path: &Path,
+        offset: u64,
+    ) -> Result<(T, u64), OpenError> {
+        let damaged = || OpenError::from(Damage::new(path, offset, "the header does not match its checksum"));
+        let prefix = read(file, path, offset, Self::PREFIX_BYTES.into())?;
+        let [version, length, sum] =
+            prefix.strip_prefix(&self.magic).and_then(integers).ok_or_else(damaged)?;
+        let start = offset + u64::from(Self::PREFIX_BYTES);
+        let bytes = read(file, path, start, length.min(Self::VALUE_BYTES_MAX).into())?;
+        if checksum(version, &bytes) != sum {
+            return Err(damaged());
+        }
+        if version != self.version {
+            return Err(OpenError::Version { path: path.to_owned(), found: version, known: self.version });
+        }
+        Ok((decode(&bytes).ok_or_else(damaged)?, start + u64::from(length)))
+    }
+}
+
+/// Reads `length` bytes at `offset`.
+pub(crate) fn read(file: &dyn File, path: &Path, offset: u64, length: u64) -> Result<Vec<u8>, OpenError> {
+    let mut bytes = vec![0; to_usize(length)];
+    match file.read_exact_at(&mut bytes, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Err(Damage::new(path, offset, "the file is cut short").into())
+        }
+        read => read.map(|()| bytes).context("read", path),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{OpenMode, file_system};
+
+    #[test]
+    fn a_damaged_version_is_not_taken_for_another_format() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        let of_version = |version| FileType { magic: *b"ANY TYPE", version };
+        let read = |header: &[u8]| {
+            std::fs::write(&path, header).unwrap();
+            of_version(4).read_header::<u64>(&*file_system().open(&path, OpenMode::Read).unwrap(), &path, 0)
+        };
+        assert!(matches!(
+            read(&of_version(5).encode_header(&7_u64)),
+            Err(OpenError::Version { found: 5, .. })
+        ));
+        let mut header = of_version(4).encode_header(&7_u64);
+        assert_eq!(read(&header).unwrap().0, 7);
+        header[8] ^= 1;
+        assert!(matches!(read(&header), Err(OpenError::Damaged(_))));
+    }
+}

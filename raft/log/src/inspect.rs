@@ -1,0 +1,264 @@
+//! Inspects a log without changing it, even if it is damaged or in use.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+};
+
+use serde::{Serialize, Serializer};
+
+use super::{
+    error::{Damage, OpenError},
+    format::{entry::Defect, file_names::FileName, record::Frame},
+    groups::GroupLog,
+    options::OnDamage,
+    recovery::{Listing, Reading, Replay, walk::Write},
+    snapshot::file::{Owner, SnapshotFile},
+    summary::{DamagedEntries, LogSummary},
+};
+use crate::{
+    consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
+    env::{FileSystem, file_system},
+    group::GroupId,
+    util::hexadecimal,
+};
+
+/// The contents of a log's directory. `quorate inspect --json` prints its serialized form.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct Inspection {
+    /// The segments, oldest first.
+    pub segments: Vec<SegmentReport>,
+    /// The snapshots, oldest first.
+    pub snapshots: Vec<SnapshotReport>,
+    /// Spare files, and files that were not finished.
+    pub others: Vec<PathBuf>,
+    /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they are listed
+    /// until their segment is removed.
+    pub damage: Vec<Damage>,
+    /// The result that opening the log would have for a `Server`, which repairs damaged entries and
+    /// snapshots.
+    #[serde(serialize_with = "value_or_error")]
+    pub log: Result<LogReport, OpenError>,
+    has_lost_copies: bool,
+}
+
+impl Inspection {
+    /// Returns whether the log cannot be opened, or has damage that is not repaired yet.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        let is_intact = |group: &GroupReport| group.damaged.is_empty() && !group.is_snapshot_damaged;
+        self.has_lost_copies || !self.log.as_ref().is_ok_and(|log| log.groups.iter().all(is_intact))
+    }
+}
+
+/// A log that can be opened.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct LogReport {
+    /// The id of the log. It is serialized as text, because many programs round such large numbers in JSON.
+    #[serde(serialize_with = "hexadecimal::serialize")]
+    pub incarnation: u64,
+    /// Whether the log was closed cleanly.
+    pub is_closed: bool,
+    /// The groups, ordered by id.
+    pub groups: Vec<GroupReport>,
+}
+
+/// One group of a log that can be opened.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct GroupReport {
+    /// The id of the group.
+    pub group: GroupId,
+    /// The id of the group's replica on this server.
+    pub replica: Option<NodeId>,
+    /// The term, the vote and the commit index.
+    pub hard_state: HardState,
+    /// The index of the first entry in the log.
+    pub first: LogIndex,
+    /// The last entry.
+    pub last: EntryId,
+    /// The last entry of the current snapshot.
+    pub snapshot: Option<EntryId>,
+    /// The membership in that snapshot or, without one, when the group was created.
+    pub membership: Membership,
+    /// The entries that cannot be read and are not repaired yet, in ascending order.
+    pub damaged: Vec<DamagedEntries>,
+    /// Whether the current snapshot cannot be read.
+    pub is_snapshot_damaged: bool,
+}
+
+/// One segment.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct SegmentReport {
+    /// The file.
+    pub path: PathBuf,
+    /// The number of valid frames.
+    pub frames: u64,
+    /// The end of the last write, in bytes from the beginning of the file.
+    pub end: u64,
+    /// The state of the segment.
+    pub condition: SegmentCondition,
+}
+
+/// The state of a single segment.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+#[serde(rename_all = "snake_case")]
+pub enum SegmentCondition {
+    /// The log continues in the next segment.
+    Sealed,
+    /// The log was closed here.
+    Closed,
+    /// The segment ends with a valid frame. It is in use, or the server crashed between two writes.
+    Open,
+    /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off, and
+    /// nothing of it was acknowledged.
+    Torn,
+    /// The file cannot be read, or acknowledged data is missing and no record says what it was.
+    Damaged(String),
+}
+
+/// One snapshot.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct SnapshotReport {
+    /// The file.
+    pub path: PathBuf,
+    /// The group of the snapshot.
+    pub group: GroupId,
+    /// The last entry that the snapshot contains, according to the file's name.
+    pub last: EntryId,
+    /// The size of the state machine's data, or the error with which the file could not be read.
+    #[serde(serialize_with = "value_or_error")]
+    pub bytes: Result<u64, OpenError>,
+}
+
+/// Inspects the log in `directory`. This only reads files, takes no lock, and needs little memory.
+///
+/// # Errors
+/// Returns [`OpenError::Io`] if the directory cannot be listed. Problems of the log itself are part of the returned
+/// [`Inspection`].
+pub fn inspect(directory: &Path) -> Result<Inspection, OpenError> {
+    inspect_in(&*file_system(), directory)
+}
+
+/// Does the same as [`inspect`], in the given file system.
+///
+/// # Errors
+/// Returns the same errors as [`inspect`].
+pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
+    // If a server writes to the log at the same time, the log can look damaged, because some files are read before a
+    // write and others after it. Real damage is still there at the next attempt.
+    const ATTEMPTS: usize = 5;
+    let mut inspection = inspect_once(files, directory)?;
+    for _ in 1..ATTEMPTS {
+        if inspection.damage.is_empty() && !inspection.is_damaged() {
+            break;
+        }
+        let before = std::mem::replace(&mut inspection, inspect_once(files, directory)?);
+        if !before.damage.is_empty() && before.damage == inspection.damage {
+            break;
+        }
+    }
+    Ok(inspection)
+}
+
+fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
+    let listing = Listing::read(files, directory)?;
+    let report = |&sequence: &u64| {
+        let path = FileName::Segment(sequence).path(directory);
+        (sequence, SegmentReport { path, frames: 0, end: 0, condition: SegmentCondition::Open })
+    };
+    let mut segments: BTreeMap<_, _> = listing.segments.iter().map(report).collect();
+    let mut replay = Replay::read(files, &listing, Reading::READ_ONLY, &mut |segment, write| {
+        segments.entry(segment.sequence()).and_modify(|report| report.add(write));
+    })?;
+    for (at, findings) in replay.segments.iter().rev().enumerate() {
+        segments.entry(findings.segment.sequence()).and_modify(|report| match at {
+            0 if findings.is_torn => report.condition = SegmentCondition::Torn,
+            0 => {}
+            _ => report.condition = SegmentCondition::Sealed,
+        });
+    }
+    for (sequence, gap) in &replay.gaps {
+        let what = if let OpenError::Damaged(damage) = gap { damage.to_string() } else { gap.to_string() };
+        segments.entry(*sequence).and_modify(|report| report.condition = SegmentCondition::Damaged(what));
+    }
+    let snapshot = |&(group, last): &(GroupId, EntryId)| {
+        let (path, log) = (FileName::Snapshot(group, last).path(directory), replay.log.unwrap_or_default());
+        let bytes =
+            SnapshotFile::open(files, directory, Owner { log, group }, last).and_then(|file| file.check());
+        SnapshotReport { path, group, last, bytes }
+    };
+    let spares = listing.spares.iter().map(|&number| FileName::Spare(number).path(directory));
+    let has_lost_copies = replay.needed().any(|findings| findings.has_lost_copies);
+    Ok(Inspection {
+        segments: segments.into_values().collect(),
+        snapshots: listing.snapshots.iter().map(snapshot).collect(),
+        others: spares.chain(listing.unfinished.iter().cloned()).collect(),
+        damage: replay.needed().flat_map(|findings| findings.damage.clone()).collect(),
+        has_lost_copies,
+        log: replay.check(files, directory, OnDamage::Repair).map(|incarnation| {
+            let groups = replay.groups.iter().map(|log| GroupReport::of(log)).collect();
+            LogReport { incarnation, is_closed: replay.is_closed, groups }
+        }),
+    })
+}
+
+impl GroupReport {
+    pub(super) fn of(log: &GroupLog) -> Self {
+        let state = log.state.read();
+        Self {
+            group: log.id,
+            replica: state.mark.replica,
+            hard_state: state.hard_state,
+            first: state.base().index.next(),
+            last: state.last_id(),
+            snapshot: state.mark.snapshot(),
+            membership: state.mark.membership.clone(),
+            damaged: LogSummary::of(&state).damaged,
+            is_snapshot_damaged: state.is_snapshot_damaged(),
+        }
+    }
+}
+
+impl SegmentReport {
+    fn add(&mut self, write: &Write) {
+        (self.frames, self.end) = (self.frames + write.record.frames.len() as u64, write.end.data);
+        self.condition = match write.record.frames[..] {
+            [Frame::Seal] => SegmentCondition::Sealed,
+            [Frame::Close] => SegmentCondition::Closed,
+            _ if write.defects.values().any(|defect| *defect == Defect::Unconfirmed) => {
+                SegmentCondition::Torn
+            }
+            _ => SegmentCondition::Open,
+        };
+    }
+}
+
+/// Serializes an error as `{"error": "its message"}`.
+fn value_or_error<S: Serializer>(
+    result: &Result<impl Serialize, OpenError>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    match result {
+        Ok(value) => value.serialize(to),
+        Err(error) => to.collect_map([("error", error.to_string())]),
+    }
+}
+
+impl fmt::Display for SegmentCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sealed => f.write_str("sealed"),
+            Self::Closed => f.write_str("closed"),
+            Self::Open => f.write_str("open"),
+            Self::Torn => f.write_str("ends with a write that was cut off"),
+            Self::Damaged(error) => write!(f, "DAMAGED: {error}"),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads the log of a stopped server without changing it, past any damage.
+
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use super::{
+    disk_reader::DiskReader,
+    error::OpenError,
+    groups::{GroupLog, Groups},
+    log_state::LogState,
+    options::OnDamage,
+    recovery::{Listing, Reading, Replay, check_group},
+    shared::Shared,
+    snapshot::file::{Owner, SnapshotFile},
+};
+use crate::{
+    consensus::{EntryId, Snapshot},
+    env::FileSystem,
+    group::GroupId,
+    health::Conditions,
+    logging,
+};
+
+/// The log of a stopped server, opened for reading only.
+pub struct OfflineLog {
+    shared: Arc<Shared>,
+    /// Oldest first. There is exactly one, unless the log has [gaps](super::recovery).
+    parts: Vec<Groups>,
+    is_end_known: bool,
+    /// The files of snapshots, ordered by group.
+    snapshots: Vec<(GroupId, EntryId)>,
+    damage: Option<OpenError>,
+}
+
+/// One group in an [`OfflineLog`].
+pub struct OfflineGroup {
+    /// The entries between the gaps of the log, oldest first.
+    pub parts: Vec<DiskReader>,
+    /// Whether the last part has the last entry that the replica has written.
+    pub is_end_known: bool,
+    /// Damage that affects only this group, and that the server cannot repair. Damaged entries are in the
+    /// [summary](DiskReader::summary) of their part instead.
+    pub damage: Option<OpenError>,
+}
+
+impl OfflineLog {
+    /// Reads the log in `directory`. If its files belong to different logs, reads those with the id `expected`.
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`] if nothing can be read, or if the reason is no damage.
+    pub fn open(
+        files: Arc<dyn FileSystem>,
+        directory: &Path,
+        expected: Option<u64>,
+    ) -> Result<Self, OpenError> {
+        let listing = Listing::read(&*files, directory)?;
+        let mut replay =
+            Replay::read(&*files, &listing, Reading { expected, ..Reading::READ_ONLY }, &mut |_, _| {})?;
+        let is_end_known = replay.end().is_some();
+        let (log, damage) = match (replay.log, replay.take_gap(directory)) {
+            (None, Some(damage)) => return Err(damage),
+            (log, damage) => (log.unwrap_or_default(), damage),
+        };
+        let parts = replay.earlier.into_iter().filter(|_| damage.is_some()).chain([replay.groups]).collect();
+        let conditions = Conditions::new(logging::discard());
+        let shared = Shared::new(files, directory.to_owned(), log, OnDamage::Repair, conditions);
+        Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, damage })
+    }
+
+    /// Returns the id of the log.
+    pub fn incarnation(&self) -> u64 {
+        self.shared.log
+    }
+
+    /// Returns the damage because of which the server cannot open this log.
+    pub const fn damage(&self) -> Option<&OpenError> {
+        self.damage.as_ref()
+    }
+
+    /// Returns the ids of the groups.
+    pub fn groups(&self) -> BTreeSet<GroupId> {
+        // All frames of a group may have been in gaps.
+        let with_snapshot = self.snapshots.iter().filter(|_| self.damage.is_some()).map(|(group, _)| *group);
+        self.parts.iter().flat_map(Groups::iter).map(|log| log.id).chain(with_snapshot).collect()
+    }
+
+    /// Returns what the log has of a group, which may be nothing.
+    pub fn group(&self, group: GroupId) -> OfflineGroup {
+        let (mut parts, mut damage) = (Vec::new(), None);
+        for log in self.parts.iter().filter_map(|part| part.get(group)) {
+            // This also completes the replay. A part between gaps is not expected to pass.
+            damage = check_group(&self.shared.directory, log).err().filter(|_| self.damage.is_none());
+            parts.push(DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) });
+        }
+        let has_entries = |log: &Arc<GroupLog>| {
+            let state = log.state.read();
+            state.last_id().index > state.base().index
+        };
+        let is_in_last_part = self.damage.is_none()
+            || self.parts.last().and_then(|part| part.get(group)).is_some_and(has_entries);
+        OfflineGroup { parts, is_end_known: self.is_end_known && is_in_last_part && damage.is_none(), damage }
+    }
+
+    /// Verifies all snapshots of a group, including the one before the current one. Returns the intact ones.
+    pub fn intact_snapshots(&self, group: GroupId) -> Result<Vec<Snapshot>, OpenError> {
+        let Shared { files, directory, log, .. } = &*self.shared;
+        let first = self.snapshots.partition_point(|(of, _)| *of < group);
+        let mut intact = Vec::new();
+        for &(_, last) in self.snapshots[first..].iter().take_while(|(of, _)| *of == group) {
+            let file = SnapshotFile::open(&**files, directory, Owner { log: *log, group }, last);
+            match file.and_then(|file| file.check()) {
+                Ok(_) => intact.push(self.snapshot(group, last)?),
+                Err(error) if error.is_damage() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(intact)
+    }
+
+    /// Opens the snapshot whose last entry is `last`.
+    pub fn snapshot(&self, group: GroupId, last: EntryId) -> Result<Snapshot, OpenError> {
+        let group = GroupLog::new(group, LogState::default());
+        DiskReader { shared: Arc::clone(&self.shared), group }.open_snapshot(last)
+    }
+}

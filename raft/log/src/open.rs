@@ -1,0 +1,267 @@
+//! Opens a log: creates a new one, or recovers an existing one after a crash.
+
+use std::{
+    collections::VecDeque,
+    io,
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use slog::{Logger, debug, info, warn};
+
+use super::{
+    disk_log::DiskLog,
+    error::{Damage, IoContext, OpenError},
+    format::{
+        codec::PAGE,
+        entry::Defect,
+        file_names::{FileName, LOCK, unfinished},
+        record::Offsets,
+    },
+    groups::Groups,
+    options::{DiskOptions, OnDamage},
+    recovery::{FIRST_SEQUENCE, Listing, Reading, Replay, walk::Findings},
+    segment::{Header, SpareFile, remove_if_there},
+    shared::Shared,
+    writer::{
+        LogWriter,
+        background::{BackgroundWorker, spares_max},
+        open_log::OpenLog,
+        segment_gc::SegmentGc,
+        staged_write::StagedWrite,
+    },
+};
+use crate::{
+    consensus::EntryId,
+    env::{FileSystem, OpenMode, random_u64, sync_directories_above},
+    health::Conditions,
+    logging,
+};
+
+impl DiskLog {
+    /// Opens the log in `directory`, or creates one if there is none.
+    ///
+    /// # Errors
+    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining data.
+    pub fn open(
+        directory: impl Into<PathBuf>,
+        options: DiskOptions,
+        logger: Logger,
+    ) -> Result<Self, OpenError> {
+        let conditions = Conditions::new(logging::non_blocking(logger));
+        let opened = Self::open_with(&directory.into(), options, OnDamage::Refuse, conditions);
+        logging::flush();
+        opened
+    }
+
+    /// Like [`open`](Self::open), for the log of a server.
+    #[doc(hidden)]
+    pub fn open_with(
+        directory: &Path,
+        mut options: DiskOptions,
+        on_damage: OnDamage,
+        conditions: Conditions,
+    ) -> Result<Self, OpenError> {
+        if !(DiskOptions::SEGMENT_BYTES_MIN..=DiskOptions::SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
+        {
+            return Err(OpenError::SegmentSize(options.segment_bytes));
+        }
+        options.segment_bytes = options.segment_bytes.next_multiple_of(PAGE);
+        let files = &*options.file_system;
+        let directory = &*files.absolute(directory);
+        files.create_directories(directory).context("create", directory)?;
+        let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
+            if source.kind() == io::ErrorKind::WouldBlock {
+                return OpenError::InUse(directory.to_owned());
+            }
+            OpenError::Io { action: "lock", path: directory.join(LOCK), source }
+        })?;
+        let mut listing = Listing::read(files, directory)?;
+        if listing.segments.is_empty() && listing.snapshots.is_empty() {
+            sync_directories_above(files, directory).map_err(|(path, source)| OpenError::Io {
+                action: "flush directory",
+                path,
+                source,
+            })?;
+            let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
+            if listing.unfinished.contains(&unfinished(&first)) {
+                // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded its id.
+                files.rename(&unfinished(&first), &first).context("rename to", &first)?;
+            } else {
+                create(directory, &options)?;
+            }
+            listing = Listing::read(files, directory)?;
+        }
+        let mut open = OpenLog::new(recover(&listing, &options, on_damage, conditions)?, lock);
+        if options.overrides.log_seed.is_none() {
+            open.start_thread().context("start a thread for", directory)?;
+        }
+        let resumed = open.writer().and_then(|mut writer| {
+            if writer.staged.is_half_full() {
+                writer.background.request_spare();
+            }
+            writer.confirm()
+        });
+        resumed.map_err(|error| OpenError::from_storage(directory, error))?;
+        Ok(Self { open: Arc::new(open) })
+    }
+}
+
+/// Recovers an existing log: reads it, restores what a crash or damage has left of its records, and removes files that are no
+/// longer needed.
+fn recover(
+    listing: &Listing,
+    options: &DiskOptions,
+    on_damage: OnDamage,
+    conditions: Conditions,
+) -> Result<LogWriter, OpenError> {
+    let (files, directory) = (&*options.file_system, &*listing.directory);
+    let reading = Reading { mode: OpenMode::ReadWrite, on_damage, expected: None };
+    let mut replay = Replay::read(files, listing, reading, &mut |_, _| {})?;
+    let log = replay.check(files, directory, on_damage)?;
+    let (last, end) =
+        replay.end().ok_or_else(|| Damage::new(directory, 0, "the end of the log is missing"))?;
+    let (segment, may_clear) = (Arc::clone(&last.segment), !replay.groups.has_damaged_entries());
+    let mut staged = StagedWrite::new(end, Arc::clone(&segment));
+    staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
+    let is_confirmed = replay.is_confirmed && !last.is_torn;
+    let Replay { groups, segments: mut findings, first_segment, is_closed, .. } = replay;
+    // Segments that were released but not deleted may have the only intact originals of entries that were copied.
+    let needed = first_segment.min(groups.first_needed(segment.sequence()))..=segment.sequence();
+    findings.retain(|findings| needed.contains(&findings.segment.sequence()));
+    for findings in &mut findings {
+        log_findings(&conditions, findings);
+        plan_placeholders(findings, &groups);
+        findings.write_patches(may_clear)?;
+    }
+    remove_leftovers(files, listing, &needed, &groups)?;
+    files.sync_directory(directory).context("flush directory", directory)?;
+    if segment.sequence() == FIRST_SEQUENCE && end == segment.zones().first_write() {
+        rename_again(files, &segment.path)?;
+        files.sync_directory(directory).context("flush directory", directory)?;
+    }
+    match groups.iter().count() {
+        0 => debug!(conditions.logger(), "created a log in {}", directory.display()),
+        count => info!(conditions.logger(), "opened the log in {}", directory.display(); "groups" => count),
+    }
+    let (spares, next_number) = reusable_spares(files, listing, options.segment_bytes);
+    let shared =
+        Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_damage, conditions);
+    let background = BackgroundWorker::new(Arc::clone(&shared), options.segment_bytes, spares, next_number);
+    let (segments, segment_gc) =
+        (findings.into_iter().map(|findings| findings.segment).collect(), SegmentGc::default());
+    Ok(LogWriter { shared, background, staged, groups, segments, segment_gc, is_confirmed, is_closed })
+}
+
+/// Plans a placeholder for each unconfirmed entry in a segment, because the next write would confirm it.
+fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
+    // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only more careful.
+    for log in
+        groups.iter().filter(|_| findings.end.is_some() && findings.unreadable.is_empty()).collect::<Vec<_>>()
+    {
+        let state = log.state.read();
+        for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
+            if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))
+                && Arc::ptr_eq(segment, &findings.segment)
+            {
+                let placeholder =
+                    segment.codec(log.id).placeholder(EntryId { term, index }, Defect::Unconfirmed);
+                findings.restore(position.offset(), placeholder.to_vec(), None);
+            }
+        }
+    }
+}
+
+fn log_findings(conditions: &Conditions, findings: &Findings) {
+    let (logger, path) = (conditions.logger(), findings.segment.path.display());
+    if findings.has_lost_copies {
+        findings.report(conditions);
+    }
+    if let Some(damage) = findings.damage.last() {
+        info!(
+            logger,
+            "recovery has got past {} invalid places, and the last one is: {damage}",
+            findings.damage.len()
+        );
+    }
+    if let Some(end) = findings.end.filter(|_| findings.is_torn) {
+        warn!(
+            logger,
+            "discarding the incomplete write at offset {} of {path}, which is normal after a power failure; otherwise check the disk",
+            end.data
+        );
+    }
+}
+
+/// Creates a log.
+fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
+    let (files, sequence, size) = (&*options.file_system, FIRST_SEQUENCE, options.segment_bytes);
+    let header = Header {
+        log: options.overrides.log_seed.unwrap_or_else(random_u64),
+        sequence,
+        size,
+        previous_end: Offsets::default(),
+    };
+    let prepared = SpareFile::new(files, directory, 0, size, &AtomicBool::new(false))?;
+    prepared.write_header(&header)?;
+    prepared.sync()?;
+    prepared.rename(files, directory, sequence)?;
+    files.sync_directory(directory).context("flush directory", directory)
+}
+
+/// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of the
+/// directory alone might report success without writing it. After the renames, the flush really has to write the name.
+fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
+    // After a crash between the two renames, the next opening does the second one.
+    let other = unfinished(path);
+    files.rename(path, &other).context("rename", path)?;
+    files.rename(&other, path).context("rename", &other)
+}
+
+/// Removes files that nothing refers to. The last segment is one of them if the log had not begun to use it.
+fn remove_leftovers(
+    files: &dyn FileSystem,
+    listing: &Listing,
+    needed: &RangeInclusive<u64>,
+    groups: &Groups,
+) -> Result<(), OpenError> {
+    let directory = &*listing.directory;
+    for path in &listing.unfinished {
+        remove_if_there(files, path)?;
+    }
+    for &sequence in listing.segments.iter().filter(|sequence| !needed.contains(sequence)) {
+        remove_if_there(files, &FileName::Segment(sequence).path(directory))?;
+    }
+    for &(group, last) in &listing.snapshots {
+        let log = groups.get(group);
+        let current = log.map(|log| log.state.read().mark.snapshot).unwrap_or_default();
+        match log {
+            Some(log) if last.index < current.index || last == current => log.add_snapshot(last),
+            // This snapshot was saved but never became the current one, or its group was removed.
+            _ => remove_if_there(files, &FileName::Snapshot(group, last).path(directory))?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the spare files from before that can be used, and a number that no file has. The other spare files are
+/// removed, if possible.
+fn reusable_spares(
+    files: &dyn FileSystem,
+    listing: &Listing,
+    segment_bytes: u64,
+) -> (VecDeque<SpareFile>, u64) {
+    let mut spares = VecDeque::new();
+    for &number in &listing.spares {
+        let path = FileName::Spare(number).path(&listing.directory);
+        let opened = files.open(&path, OpenMode::ReadWrite).and_then(|file| Ok((file.size()?, file)));
+        match opened {
+            Ok((size, file)) if size == segment_bytes && spares.len() < spares_max(segment_bytes) => {
+                spares.push_back(SpareFile { path, file, size });
+            }
+            _ => drop(files.remove(&path)),
+        }
+    }
+    (spares, listing.spares.last().map_or(1, |number| number.saturating_add(1)))
+}

@@ -1,0 +1,308 @@
+//! Reads a log's directory without changing it, past any damage. Opening a log, [`inspect`](super::inspect()) and the
+//! recovery of a cluster all use this.
+//!
+//! The segments are replayed oldest first. A log may have **gaps**, of which no record says what they held: a segment is
+//! missing, or both copies of a record are lost. The writes between two gaps are replayed by themselves, like a log whose
+//! older segments were deleted. A log can be opened if it has no gap in the segments that it still needs.
+
+pub(super) mod walk;
+mod window;
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use self::walk::{Findings, Step, Walk, Write};
+use super::{
+    error::{Damage, IoContext, OpenError},
+    format::{
+        file_names::FileName,
+        record::{Frame, Offsets},
+    },
+    groups::{GroupLog, Groups},
+    options::OnDamage,
+    segment::{Header, Segment},
+    snapshot::file::{Owner, SnapshotFile},
+};
+use crate::{
+    consensus::EntryId,
+    env::{FileSystem, OpenMode},
+    group::GroupId,
+};
+
+/// The number of the first segment of a log.
+pub(super) const FIRST_SEQUENCE: u64 = 1;
+
+/// The files in a log's directory.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) directory: PathBuf,
+    /// In ascending order.
+    pub(super) segments: Vec<u64>,
+    /// In ascending order.
+    pub(super) spares: Vec<u64>,
+    /// In ascending order.
+    pub(super) snapshots: Vec<(GroupId, EntryId)>,
+    pub(super) unfinished: Vec<PathBuf>,
+}
+
+impl Listing {
+    pub(super) fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
+        let mut listing = Self { directory: directory.to_owned(), ..Self::default() };
+        for path in files.list(directory).context("list", directory)? {
+            match FileName::of(&path) {
+                Some(FileName::Segment(sequence)) => listing.segments.push(sequence),
+                Some(FileName::Spare(number)) => listing.spares.push(number),
+                Some(FileName::Snapshot(group, last)) => listing.snapshots.push((group, last)),
+                Some(FileName::Unfinished) => {
+                    listing.unfinished.extend(path.file_name().map(|name| directory.join(name)));
+                }
+                None => {}
+            }
+        }
+        listing.segments.sort_unstable();
+        listing.spares.sort_unstable();
+        listing.snapshots.sort_unstable_by_key(|(group, last)| (*group, last.index));
+        Ok(listing)
+    }
+}
+
+/// How to read a log.
+#[derive(Clone, Copy)]
+pub(super) struct Reading {
+    pub(super) mode: OpenMode,
+    pub(super) on_damage: OnDamage,
+    /// The id that the log should have. It helps if headers are lost, or belong to different logs.
+    pub(super) expected: Option<u64>,
+}
+
+impl Reading {
+    /// Finds what a server would find.
+    pub(super) const READ_ONLY: Self =
+        Self { mode: OpenMode::Read, on_damage: OnDamage::Repair, expected: None };
+}
+
+/// All that can be read of a log.
+#[derive(Default)]
+pub(super) struct Replay {
+    /// The id of the log, if it is known.
+    pub(super) log: Option<u64>,
+    /// The state after the last gap.
+    pub(super) groups: Groups,
+    /// The state before each gap, oldest first.
+    pub(super) earlier: Vec<Groups>,
+    /// The first gap in each segment that the log needs, by the segment's number.
+    pub(super) gaps: BTreeMap<u64, OpenError>,
+    /// The segments that were read, oldest first.
+    pub(super) segments: Vec<Findings>,
+    /// The oldest segment that the log needs, according to its last record.
+    pub(super) first_segment: u64,
+    /// Whether the last write has no entries, so that no later one has to confirm it.
+    pub(super) is_confirmed: bool,
+    /// Whether the last write records that the log was closed.
+    pub(super) is_closed: bool,
+    has_foreign_segment: bool,
+}
+
+impl Replay {
+    /// Replays the segments in `listing`, and calls `visit` for each write.
+    ///
+    /// # Errors
+    /// Returns only errors that are no sign of damage, such as a lack of permissions or of file descriptors.
+    pub(super) fn read(
+        files: &dyn FileSystem,
+        listing: &Listing,
+        reading: Reading,
+        visit: &mut dyn FnMut(&Segment, &Write),
+    ) -> Result<Self, OpenError> {
+        let mut replay = Self::default();
+        let mut segments = replay.open_segments(files, listing, reading)?;
+        if was_rotating(&segments, reading.on_damage)? {
+            segments.pop();
+        }
+        let mut expected = FIRST_SEQUENCE;
+        for (at, segment) in segments.iter().enumerate() {
+            if segment.sequence() > expected {
+                let missing = FileName::Segment(segment.sequence() - 1).path(&listing.directory);
+                replay.split(segment.sequence() - 1, Damage::new(&missing, 0, "this segment is missing"));
+            }
+            expected = segment.sequence().saturating_add(1);
+            let next = segments.get(at + 1).filter(|next| next.sequence() == expected);
+            let walk = Walk::new(segment, next.map(|next| next.header.previous_end.data), reading.on_damage)?;
+            replay.replay_segment(segment, walk, visit)?;
+        }
+        // A segment that has not been opened may contain the end.
+        if replay.gaps.range(expected..).next().is_some() {
+            replay.segments.iter_mut().for_each(|findings| findings.end = None);
+        }
+        if !replay.has_foreign_segment {
+            replay.gaps = replay.gaps.split_off(&replay.first_segment);
+        }
+        Ok(replay)
+    }
+
+    /// Opens the segments that belong to the log, and finds its id.
+    fn open_segments(
+        &mut self,
+        files: &dyn FileSystem,
+        listing: &Listing,
+        reading: Reading,
+    ) -> Result<Vec<Arc<Segment>>, OpenError> {
+        let mut opened = Vec::new();
+        for &sequence in &listing.segments {
+            let path = FileName::Segment(sequence).path(&listing.directory);
+            let file = files.open(&path, reading.mode).and_then(|file| Ok((file.size()?, file)));
+            let Some((size, file)) = self.or_gap(sequence, file.context("open", &path))? else { continue };
+            let header = self.or_gap(sequence, Header::read(&*file, &path, size, sequence))?;
+            if header.is_some_and(|header| size < header.size) {
+                self.gaps.insert(sequence, Damage::new(&path, size, "the file is cut short").into());
+            }
+            opened.push((sequence, path, file, size, header));
+        }
+        let logs: Vec<_> = opened.iter().filter_map(|(.., header)| Some(header.as_ref()?.log)).collect();
+        let expected = reading.expected.filter(|expected| logs.is_empty() || logs.contains(expected));
+        self.log = expected.or(logs.first().copied());
+        let mut segments = Vec::new();
+        for (sequence, path, file, size, header) in opened {
+            let previous_end = Offsets { index: 0, data: u64::MAX };
+            let Some(header) = header.or(self.log.map(|log| Header { log, sequence, size, previous_end }))
+            else {
+                continue;
+            };
+            if Some(header.log) == self.log {
+                segments.push(Arc::new(Segment::new(path, file, header)));
+            } else {
+                self.has_foreign_segment = true;
+                self.gaps.insert(sequence, Damage::new(&path, 0, "this is a segment of another log").into());
+            }
+        }
+        Ok(segments)
+    }
+
+    /// Records an error as a gap in segment `sequence`, if it is a sign of damage.
+    fn or_gap<T>(&mut self, sequence: u64, result: Result<T, OpenError>) -> Result<Option<T>, OpenError> {
+        match result {
+            Err(error) if error.is_damage() => drop(self.gaps.insert(sequence, error)),
+            result => return result.map(Some),
+        }
+        Ok(None)
+    }
+
+    /// Records a gap in segment `sequence`, and begins again without any state.
+    fn split(&mut self, sequence: u64, gap: Damage) {
+        self.gaps.entry(sequence).or_insert(gap.into());
+        self.earlier.push(mem::take(&mut self.groups));
+    }
+
+    fn replay_segment(
+        &mut self,
+        segment: &Arc<Segment>,
+        mut walk: Walk,
+        visit: &mut dyn FnMut(&Segment, &Write),
+    ) -> Result<(), OpenError> {
+        let mut is_sealed = false;
+        (self.is_confirmed, self.is_closed) = (true, false);
+        while let Some(step) = walk.next()? {
+            let write = match step {
+                Step::Write(write) => write,
+                Step::Gap(gap) => {
+                    self.split(segment.sequence(), gap);
+                    continue;
+                }
+            };
+            visit(segment, &write);
+            let Write { record, entries, end, defects, .. } = &write;
+            (self.first_segment, self.is_confirmed) =
+                (record.first_segment.min(segment.sequence()), *entries == end.data);
+            (self.is_closed, is_sealed) = (record.frames == [Frame::Close], record.frames == [Frame::Seal]);
+            if let Err(what) = self.groups.apply(record, segment, *entries, defects) {
+                self.split(segment.sequence(), Damage::new(&segment.path, *entries, what));
+            }
+        }
+        if is_sealed {
+            let next = segment.sequence().saturating_add(1);
+            let path = FileName::Segment(next).path(segment.path.parent().unwrap_or(&segment.path));
+            self.gaps.entry(next).or_insert(Damage::new(&path, 0, "this segment is missing").into());
+        }
+        self.segments.push(walk.finish());
+        Ok(())
+    }
+
+    /// Returns the findings in the segments that the log still needs.
+    pub(super) fn needed(&self) -> impl Iterator<Item = &Findings> {
+        self.segments.iter().filter(|findings| findings.segment.sequence() >= self.first_segment)
+    }
+
+    /// Returns the last segment and the end of the log in it, if that is known.
+    pub(super) fn end(&self) -> Option<(&Findings, Offsets)> {
+        self.segments.last().and_then(|last| Some((last, last.end?)))
+    }
+
+    /// Returns the damage because of which no group can be opened, if there is any.
+    pub(super) fn take_gap(&mut self, directory: &Path) -> Option<OpenError> {
+        let missing = || Damage::new(directory, 0, "the segments of the log are missing").into();
+        self.gaps.pop_last().map(|(_, gap)| gap).or_else(|| self.segments.is_empty().then(missing))
+    }
+
+    /// Checks that the log can be opened, and reads its current snapshots. Returns its id.
+    pub(super) fn check(
+        &mut self,
+        files: &dyn FileSystem,
+        directory: &Path,
+        on_damage: OnDamage,
+    ) -> Result<u64, OpenError> {
+        self.take_gap(directory).map_or(Ok(()), Err)?;
+        let log = self.log.unwrap_or_default();
+        for group in self.groups.iter() {
+            check_group(directory, group)?;
+            let mut state = group.state.write();
+            if let Some(index) = state.damaged.keys().next().filter(|_| on_damage == OnDamage::Refuse)
+                && let Some((segment, position)) = state.place(*index)
+            {
+                let what = format!("entry {index} of {} does not match its checksum", group.id);
+                return Err(Damage::new(&segment.path, position.offset(), what).into());
+            }
+            let Some(last) = state.mark.snapshot() else { continue };
+            match SnapshotFile::open(files, directory, Owner { log, group: group.id }, last)
+                .and_then(|file| file.check())
+            {
+                Err(error) if on_damage == OnDamage::Repair && error.is_damage() => {
+                    state.damaged_snapshot = Some(last);
+                }
+                checked => drop(checked?),
+            }
+        }
+        Ok(log)
+    }
+}
+
+/// Returns whether the server crashed while it was changing to the last segment. In that case, the previous segment is
+/// not sealed, and the last one contains no write.
+///
+/// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee it,
+/// because an earlier flush may have failed. The log therefore continues in the old segment.
+fn was_rotating(segments: &[Arc<Segment>], on_damage: OnDamage) -> Result<bool, OpenError> {
+    let [.., old, new] = segments else { return Ok(false) };
+    let seal = Walk::new(old, None, on_damage)?.record_at(new.header.previous_end)?;
+    Ok(old.sequence() + 1 == new.sequence()
+        && seal.is_none_or(|seal| seal.frames != [Frame::Seal])
+        && Walk::new(new, None, on_damage)?.next()?.is_none())
+}
+
+/// Checks that no part of a group's log is missing. A single frame cannot show this.
+pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
+    let mut state = group.state.write();
+    let damage = |what| Err(Damage::new(directory, 0, format!("{}: {what}", group.id)).into());
+    if !state.is_whole() {
+        let (expected, found) = (state.mark.base, state.base());
+        return damage(format!("the log should continue after {expected}, but continues after {found}"));
+    }
+    let (commit, last) = (state.hard_state.commit, state.last_id().index);
+    if commit > last {
+        return damage(format!("entry {commit} is committed, but the log ends at {last}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! The parts of a segment that are in memory while the segment is read.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{
+    error::{IoContext as _, OpenError},
+    format::codec::{PAGE, ZEROS, to_usize},
+    options::OnDamage,
+    segment::Segment,
+};
+
+/// One part of each zone, which moves forward as the zone is read. Memory use is limited by the file's real size, not by
+/// lengths that are stored in the file.
+pub(super) struct Window {
+    segment: Arc<Segment>,
+    /// The real size of the file.
+    pub(super) size: u64,
+    pub(super) on_damage: OnDamage,
+    /// The offset and the bytes of each part.
+    parts: [(u64, Vec<u8>); 2],
+    /// The numbers of the pages that cannot be read. They appear as zeros.
+    pub(super) unreadable: BTreeSet<u64>,
+}
+
+impl Window {
+    const BYTES: u64 = 256 << 10;
+
+    pub(super) fn new(segment: &Arc<Segment>, on_damage: OnDamage) -> Result<Self, OpenError> {
+        let size = segment.file.size().context("read the size of", &segment.path)?;
+        let (parts, unreadable) = Default::default();
+        Ok(Self { segment: Arc::clone(segment), size, on_damage, parts, unreadable })
+    }
+
+    /// Returns `length` bytes at `offset`, or none if the zone or the file ends before.
+    pub(super) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], OpenError> {
+        let ends = self.segment.zones().end;
+        let zone = usize::from(offset >= ends.index);
+        let (end, limit) = (offset.saturating_add(length), ends.both()[zone].min(self.size));
+        if end > limit {
+            return Ok(&[]);
+        }
+        let (start, bytes) = &self.parts[zone];
+        if offset < *start || end > start + bytes.len() as u64 {
+            let start = offset / PAGE * PAGE;
+            self.parts[zone] = (start, self.read(start, end.max(start + Self::BYTES).min(limit))?);
+        }
+        let (start, bytes) = &self.parts[zone];
+        Ok(&bytes[to_usize(offset - start)..to_usize(end - start)])
+    }
+
+    /// Reads from the beginning of a page up to `end`.
+    fn read(&mut self, start: u64, end: u64) -> Result<Vec<u8>, OpenError> {
+        let (mut bytes, Segment { file, path, .. }) = (vec![0; to_usize(end - start)], &*self.segment);
+        if file.read_exact_at(&mut bytes, start).is_ok() {
+            return Ok(bytes);
+        }
+        for (number, page) in (start / PAGE..).zip(bytes.chunks_mut(ZEROS.len())) {
+            match file.read_exact_at(page, number * PAGE).context("read", path) {
+                Err(error) if self.on_damage == OnDamage::Repair && error.is_damage() => {
+                    page.fill(0);
+                    self.unreadable.insert(number);
+                }
+                read => read?,
+            }
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,344 @@
+//! The operations with which a server [repairs](crate::repair) its log. Each one is durable when it returns.
+
+use std::{
+    collections::BTreeMap,
+    mem,
+    ops::RangeInclusive,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+};
+
+use super::{
+    disk_log::DiskLog,
+    disk_reader::DiskReader,
+    error::OpenError,
+    format::{
+        entry::Position,
+        record::{Change, GroupFrame, Mark},
+    },
+    groups::GroupLog,
+    options::OnDamage,
+    recovery::walk::{Step, Walk},
+    segment::Segment,
+    snapshot,
+    summary::LogSummary,
+    writer::{open_log::Writing, require},
+};
+use crate::{
+    consensus::{
+        Entry, EntryId, HardState, LogIndex, Membership, SnapshotWriter, Storage as _, StorageError,
+    },
+    group::GroupId,
+};
+
+/// Reads the writes that a segment had when the check began. They do not change, so the log can be written meanwhile.
+pub struct SegmentCheck {
+    segment: Arc<Segment>,
+    walk: Walk,
+    /// The end of the last write that was read.
+    offset: u64,
+    invalid: Vec<(GroupId, EntryId, Position)>,
+    has_gap: bool,
+}
+
+impl SegmentCheck {
+    /// Returns the number of the segment.
+    pub fn sequence(&self) -> u64 {
+        self.segment.sequence()
+    }
+
+    /// Reads writes until they have at least `bytes`, or the segment ends. Returns their size.
+    pub fn read(&mut self, bytes: u64) -> Result<u64, StorageError> {
+        let start = self.offset;
+        while self.offset - start < bytes {
+            match self.walk.next()? {
+                Some(Step::Write(write)) => {
+                    self.offset = write.end.data;
+                    self.invalid.extend(write.invalid);
+                }
+                Some(Step::Gap(_)) => self.has_gap = true,
+                None => break,
+            }
+        }
+        Ok(self.offset - start)
+    }
+}
+
+#[doc(hidden)]
+impl DiskLog {
+    /// Returns the segment that is being written, and the end of its last write in both zones, for tests that damage it.
+    pub fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError> {
+        self.open.writer().map(|writer| (writer.staged.segment().path.clone(), writer.staged.end().both()))
+    }
+
+    /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the disk.
+    pub fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        let may_be_damaged = &self.open.shared.may_be_damaged;
+        if !may_be_damaged.swap(false, Ordering::AcqRel) {
+            return Ok(Vec::new());
+        }
+        let writer = self.open.writer()?;
+        let damaged = writer.groups.iter().filter(|log| log.state.read().is_damaged());
+        let damaged: Vec<_> = damaged.map(|log| log.id).collect();
+        may_be_damaged.fetch_or(!damaged.is_empty(), Ordering::AcqRel);
+        Ok(damaged)
+    }
+
+    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it cannot be opened.
+    pub fn is_damaged(&self, group: GroupId) -> bool {
+        matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_damaged())
+    }
+
+    /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
+    pub fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError> {
+        let group = self.open.writer()?.groups.get(group).map(Arc::clone);
+        Ok(group.map(|group| DiskReader { shared: Arc::clone(&self.open.shared), group }))
+    }
+
+    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was removed.
+    pub fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError> {
+        let writer = self.open.writer()?;
+        let never_had = || writer.groups.removed(group).is_none().then(LogSummary::default);
+        Ok(writer.groups.get(group).map(|log| LogSummary::of(&log.state.read())).or_else(never_had))
+    }
+
+    /// Checks all segments in which damage was found. Afterwards, the log could be opened again.
+    pub fn check_suspect_segments(&self) -> Result<(), StorageError> {
+        while let Some(mut check) =
+            self.begin_check(|segment| segment.is_suspect.swap(false, Ordering::AcqRel))?
+        {
+            let segment = Arc::clone(&check.segment);
+            let checked = check.read(u64::MAX).and_then(|_| self.finish_check(check));
+            checked.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
+        }
+        Ok(())
+    }
+
+    /// Begins to check the oldest segment whose number is in `range`.
+    pub fn begin_check_in(&self, range: RangeInclusive<u64>) -> Result<Option<SegmentCheck>, StorageError> {
+        self.begin_check(|segment| range.contains(&segment.sequence()))
+    }
+
+    /// Returns the number of the segment that is being written.
+    pub fn last_segment(&self) -> Result<u64, StorageError> {
+        Ok(self.open.writer()?.staged.segment().sequence())
+    }
+
+    fn begin_check(
+        &self,
+        is_wanted: impl Fn(&Segment) -> bool,
+    ) -> Result<Option<SegmentCheck>, StorageError> {
+        let writer = self.open.writer()?;
+        let mut segments = writer.segments.iter().skip_while(|segment| !is_wanted(segment));
+        let Some(segment) = segments.next().cloned() else { return Ok(None) };
+        let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
+        drop(writer);
+        segment.file.evict(0, end);
+        let (walk, offset) =
+            (Walk::new(&segment, Some(end), OnDamage::Repair)?, segment.zones().first_write().data);
+        Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
+    }
+
+    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both copies of one are
+    /// lost, moves everything to a new segment.
+    pub fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
+        let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
+        let (mut writer, shared, mut findings) = (self.open.writer()?, &self.open.shared, walk.finish());
+        for (group, id, position) in invalid {
+            let log = writer.groups.get(group);
+            let is_new =
+                log.is_some_and(|log| log.state.write().set_readable(id.index, (&segment, position), false));
+            shared.may_be_damaged.fetch_or(is_new, Ordering::AcqRel);
+        }
+        if !writer.segments.iter().any(|needed| Arc::ptr_eq(needed, &segment)) {
+            return Ok(());
+        }
+        if has_gap || findings.has_lost_copies {
+            findings.report(&shared.conditions);
+        }
+        if has_gap {
+            return writer.evacuate(!findings.unreadable.is_empty());
+        }
+        if Arc::ptr_eq(writer.staged.segment(), &segment) {
+            findings.restore_end(writer.staged.end(), writer.staged.end(), [true; 2]);
+        }
+        let written = findings.write_patches(!writer.groups.has_damaged_entries());
+        written.map_err(|error| shared.postpone_or_fail(error))
+    }
+
+    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the caller must check
+    /// that they end with the right one.
+    pub fn compacted_entries(
+        &self,
+        group: &DiskReader,
+        first: LogIndex,
+        last: LogIndex,
+    ) -> Option<Vec<Entry>> {
+        let (mut places, mut next) = (BTreeMap::<LogIndex, (Arc<Segment>, EntryId, Position)>::new(), 0);
+        while let Some(SegmentCheck { segment, mut walk, .. }) = self.begin_check_in(next..=u64::MAX).ok()? {
+            next = segment.sequence() + 1;
+            while let Some(step) = walk.next().ok()? {
+                let Step::Write(write) = step else { return None };
+                for (frame, offset) in write
+                    .record
+                    .group_frames(write.entries)
+                    .filter(|(frame, _)| frame.group == group.group.id)
+                {
+                    if let Change::Install(Mark { base, .. }) = frame.change
+                        && places.get(&base.index).is_none_or(|(_, id, _)| *id != base)
+                    {
+                        places.clear();
+                    }
+                    let _replaced = frame.runs.first().map(|run| places.split_off(&run.first.index));
+                    places.extend(
+                        frame
+                            .entries(offset)
+                            .map(|(id, position)| (id.index, (Arc::clone(&segment), id, position))),
+                    );
+                }
+            }
+        }
+        let read = |index| {
+            places
+                .get(&LogIndex(index))
+                .and_then(|(segment, id, position)| group.read_single(segment, *id, *position))
+        };
+        (first.0..=last.0).map(read).collect()
+    }
+
+    /// Overwrites damaged entries with intact copies. The group may be open.
+    pub fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError> {
+        let (_writer, shared) = (self.writer_of(&group.group)?, &self.open.shared);
+        let (mut patched, mut bytes) = (Vec::<Arc<Segment>>::new(), Vec::new());
+        for entry in entries {
+            let state = group.group.state.read();
+            let place = state
+                .place(entry.id.index)
+                .filter(|_| state.term(entry.id.index).ok() == Some(entry.id.term));
+            let Some((segment, position)) = place.map(|(segment, position)| (Arc::clone(segment), position))
+            else {
+                continue;
+            };
+            drop(state);
+            require(
+                entry.data().len() + entry.context().len() == position.payload as usize,
+                "the copy has another size",
+            )?;
+            segment.codec(group.group.id).put(entry, &mut bytes);
+            let written = segment.patch(position.offset()..position.end(), &mem::take(&mut bytes), true);
+            segment
+                .is_suspect
+                .fetch_or(written.map_err(|error| shared.postpone_or_fail(error))?, Ordering::AcqRel);
+            patched.push(segment);
+        }
+        patched.dedup_by_key(|segment| segment.sequence());
+        patched.iter().try_for_each(|segment| segment.sync()).map_err(|error| shared.fail(error))?;
+        patched.iter().for_each(|segment| segment.file.evict(0, segment.header.size));
+        entries.iter().for_each(|entry| group.read_again(entry.id.index));
+        let is_kept =
+            entries.iter().all(|entry| !group.group.state.read().damaged.contains_key(&entry.id.index));
+        require(is_kept, "the disk has not kept the repaired entries: replace it")
+    }
+
+    /// Removes the entries from `first` on, which must not be committed. The group must not be open.
+    pub fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError> {
+        let log = &group.group;
+        let mut writer = self.writer_of(log)?;
+        let hard_state = log.state.read().hard_state;
+        require(!log.is_open() && first > hard_state.commit, "these entries are in use")?;
+        writer.write_alone(|writer| {
+            writer.stage(GroupFrame::new(log.id, hard_state, Change::Truncate(first)), [].iter())
+        })
+    }
+
+    /// Removes the entries up to `last`, which the current snapshot must contain. The group may be open.
+    pub fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError> {
+        let log = &group.group;
+        let mut writer = self.writer_of(log)?;
+        let (hard_state, mark) = {
+            let state = log.state.read();
+            let base = EntryId { index: last, term: state.term(last)? };
+            (state.hard_state, Mark { base, ..state.mark.clone() })
+        };
+        require(last <= mark.snapshot.index, "the snapshot does not contain these entries")?;
+        writer.write_compaction(log, hard_state, mark)
+    }
+
+    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
+    /// stay if the log has its `last` one (§7). If the copy ends before the log begins, `entries` are those in between, up
+    /// to the base. If `last` is zero, the group continues without a snapshot. The group must not be open.
+    pub fn replace_snapshot(
+        &self,
+        group: &DiskReader,
+        last: EntryId,
+        membership: Membership,
+        write: SnapshotWriter,
+        mut entries: Vec<Entry>,
+    ) -> Result<(), StorageError> {
+        let log = &group.group;
+        let (base, end) = {
+            let state = log.state.read();
+            (state.base(), state.last_id())
+        };
+        if last.index < base.index {
+            // Two logs with the same entry also have the same earlier ones (§5.3).
+            require(
+                entries.last().is_some_and(|entry| entry.id == base),
+                "the entries do not reach the log",
+            )?;
+            if base != end {
+                entries.extend(group.entries(base.index.next(), end.index, usize::MAX)?.iter().cloned());
+            }
+            let is_next = |before: EntryId, entry: &Entry| {
+                Some(entry.id).filter(|id| id.index == before.index.next() && id.term >= before.term)
+            };
+            require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing")?;
+        }
+        if last != EntryId::ZERO {
+            group.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
+        }
+        let mut writer = self.writer_of(log)?;
+        let (before, replica, old, is_contained) = {
+            let state = log.state.read();
+            let is_contained = state.term(last.index).is_ok_and(|term| term == last.term);
+            (state.hard_state, state.mark.replica, state.mark.snapshot, is_contained)
+        };
+        require(
+            !log.is_open() && (is_contained || last.index > before.commit || last.index < base.index),
+            "the snapshot does not fit the log",
+        )?;
+        let (term, vote) =
+            if last.term > before.term { (last.term, None) } else { (before.term, before.vote) };
+        let hard_state = HardState { term, vote, commit: before.commit.max(last.index), ..before };
+        let mark = Mark { snapshot: last, base: last, replica, membership };
+        if is_contained {
+            writer.write_compaction(log, hard_state, mark)?;
+        } else {
+            let frame = GroupFrame::new(log.id, hard_state, Change::Install(mark));
+            writer.write_alone(|writer| writer.stage(frame, entries.iter()))?;
+        }
+        self.forget_damaged_snapshot(log, old);
+        Ok(())
+    }
+
+    /// Records that the snapshot up to `old` was replaced.
+    fn forget_damaged_snapshot(&self, log: &GroupLog, old: EntryId) {
+        log.state.write().damaged_snapshot = None;
+        if old.index > log.state.read().mark.snapshot.index {
+            // The node may make a snapshot at that entry again, and must not find the damaged file.
+            log.remove_snapshot(old);
+            snapshot::remove(&self.open.shared, log.id, &[old]);
+        }
+    }
+
+    /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest one.
+    fn writer_of(&self, log: &Arc<GroupLog>) -> Result<Writing<'_>, StorageError> {
+        let mut writer = self.open.writer()?;
+        writer.flush()?;
+        require(
+            writer.groups.get(log.id).is_some_and(|held| Arc::ptr_eq(held, log)),
+            "the replica was removed",
+        )?;
+        Ok(writer)
+    }
+}

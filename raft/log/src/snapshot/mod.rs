@@ -1,0 +1,164 @@
+//! Saves, opens and removes the snapshots of a log.
+//!
+//! The file of a snapshot gets its final name when all of it is durable. It becomes the current snapshot when a frame
+//! of the log refers to it.
+
+pub(crate) mod file;
+
+use std::{
+    io::{self, Read, Write},
+    sync::atomic::Ordering,
+};
+
+use super::{
+    disk_reader::DiskReader,
+    error::{IoContext, OpenError},
+    format::file_names::{FileName, unfinished_copy},
+    options::OnDamage,
+    segment::remove_if_there,
+    shared::Shared,
+};
+use crate::{
+    consensus::{
+        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter,
+        Storage as _, StorageError,
+    },
+    env::OpenMode,
+    group::GroupId,
+};
+use file::{CHUNK_BYTES, Owner, SnapshotFile, SnapshotFileWriter};
+
+impl DiskReader {
+    /// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
+    pub(super) fn save_snapshot(
+        &self,
+        last: EntryId,
+        membership: &Membership,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), OpenError> {
+        let Self { shared, group } = self;
+        let path = FileName::Snapshot(group.id, last).path(&shared.directory);
+        let number = shared.snapshots_begun.fetch_add(1, Ordering::Relaxed);
+        let temporary = unfinished_copy(&path, number);
+        let files = &*shared.files;
+        let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
+        let output =
+            SnapshotFileWriter::new(&*file, Owner { log: shared.log, group: group.id }, last, membership);
+        let written = output
+            .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
+            .context("write", &temporary);
+        let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
+        // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
+        named.inspect_err(|_| drop(files.remove(&temporary)))?;
+        shared.sync_directory()?;
+        group.add_snapshot(last);
+        Ok(())
+    }
+
+    /// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
+    pub(super) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        loop {
+            let Some(last) = self.group.state.read().mark.snapshot() else { return Ok(None) };
+            match self.open_snapshot(last) {
+                Ok(snapshot) => return Ok(Some(snapshot)),
+                // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
+                // current one.
+                Err(_) if self.group.state.read().mark.snapshot != last => {}
+                Err(error) => return Err(error.into_retryable()),
+            }
+        }
+    }
+
+    /// Opens the snapshot whose last entry is `last`.
+    pub(super) fn open_snapshot(&self, last: EntryId) -> Result<Snapshot, OpenError> {
+        let owner = Owner { log: self.shared.log, group: self.group.id };
+        let file = SnapshotFile::open(&*self.shared.files, &self.shared.directory, owner, last);
+        let file = file.inspect_err(|error| self.record_snapshot_damage(last, error))?;
+        let membership = file.membership.clone();
+        let data = SnapshotData::from_source(Monitored { file, reader: self.clone(), last });
+        Ok(Snapshot { last, membership, data })
+    }
+
+    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of the operating system.
+    #[doc(hidden)]
+    pub fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let name = FileName::Snapshot(self.group.id, self.group.state.read().mark.snapshot);
+        if let Ok(file) = self.shared.files.open(&name.path(&self.shared.directory), OpenMode::Read) {
+            file.evict(0, file.size().unwrap_or_default());
+        }
+        self.snapshot()
+    }
+
+    /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown that.
+    fn record_snapshot_damage(&self, last: EntryId, error: &OpenError) {
+        let mut state = self.group.state.write();
+        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == last {
+            state.damaged_snapshot = Some(last);
+            self.shared.may_be_damaged.store(true, Ordering::Release);
+        }
+    }
+}
+
+/// The file of a snapshot. Damage that any read finds is recorded in its group.
+#[derive(Clone)]
+struct Monitored {
+    file: SnapshotFile,
+    reader: DiskReader,
+    last: EntryId,
+}
+
+impl SnapshotSource for Monitored {
+    fn size(&self) -> u64 {
+        self.file.size
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(Box::new(Chunks { source: self.clone(), next: 0, bytes: io::Cursor::default() }))
+    }
+}
+
+/// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
+struct Chunks {
+    source: Monitored,
+    /// The number of the next chunk.
+    next: u64,
+    /// The current chunk.
+    bytes: io::Cursor<Vec<u8>>,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Monitored { file, reader, last } = &self.source;
+        if self.bytes.position() == self.bytes.get_ref().len() as u64 && self.next <= file.size / CHUNK_BYTES
+        {
+            let chunk =
+                file.chunk(self.next).inspect_err(|error| reader.record_snapshot_damage(*last, error));
+            self.bytes = io::Cursor::new(chunk.map_err(io::Error::other)?);
+            self.next += 1;
+        }
+        self.bytes.read(buffer)
+    }
+}
+
+/// Removes snapshots of a group. If that fails, their files remain until the log is opened again.
+pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) {
+    let mut paths = snapshots.iter().map(|last| FileName::Snapshot(group, *last).path(&shared.directory));
+    let removed = paths.try_for_each(|path| remove_if_there(&*shared.files, &path));
+    removed.and_then(|()| shared.sync_directory()).unwrap_or_else(|error| shared.record_leftover(&error));
+}
+
+/// Saves snapshots while the log is being written.
+pub(super) struct DiskSaver(pub(super) DiskReader);
+
+impl SnapshotSaver for DiskSaver {
+    fn save(
+        &self,
+        last: EntryId,
+        membership: Membership,
+        write: SnapshotWriter,
+    ) -> Result<Snapshot, StorageError> {
+        self.0.shared.check()?;
+        self.0.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
+        self.0.open_snapshot(last).map_err(OpenError::into_retryable)
+    }
+}

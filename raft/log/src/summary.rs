@@ -1,0 +1,95 @@
+//! Which entries a group's log has, and which of them are damaged.
+
+use serde::{Deserialize, Serialize};
+
+use super::{format::entry::Defect, log_state::LogState};
+
+/// The log of one replica without the payloads. Servers send this to each other.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct LogSummary {
+    /// The id of the replica, or `None` if the log has none of this group.
+    pub replica: Option<u64>,
+    /// The commit index that is stored.
+    pub commit: u64,
+    /// Whether it has lost entries that it may have acknowledged.
+    pub has_lost_entries: bool,
+    /// The index of the entry before the first one in the log.
+    pub base: u64,
+    /// The index of the last entry.
+    pub last: u64,
+    /// The index and the term of the base, and of the first entry in each later term.
+    pub terms: Vec<(u64, u64)>,
+    /// The index of the last entry in the current snapshot, or 0.
+    pub snapshot: u64,
+    /// Whether the current snapshot cannot be read.
+    pub is_snapshot_damaged: bool,
+    /// In ascending order.
+    pub damaged: Vec<DamagedEntries>,
+}
+
+/// Consecutive entries that cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DamagedEntries {
+    /// The index of the first entry.
+    pub first: u64,
+    /// The index of the last entry.
+    pub last: u64,
+    /// Whether they belong to the last write before a crash, and nothing shows that this write was finished. If it was
+    /// not, this server has never acknowledged them.
+    pub is_unconfirmed: bool,
+}
+
+/// Names the entries with the indexes from `first` to `last`.
+pub fn describe_entries(first: u64, last: u64) -> String {
+    if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
+}
+
+impl LogSummary {
+    pub(super) fn of(state: &LogState) -> Self {
+        let base = state.base();
+        let terms = std::iter::once(base).chain(state.terms().filter(|first| first.term > base.term));
+        let mut damaged: Vec<DamagedEntries> = Vec::new();
+        for (index, defect) in &state.damaged {
+            let is_unconfirmed = *defect == Defect::Unconfirmed;
+            match damaged.last_mut() {
+                Some(run) if run.last + 1 == index.0 && run.is_unconfirmed == is_unconfirmed => {
+                    run.last = index.0;
+                }
+                _ => damaged.push(DamagedEntries { first: index.0, last: index.0, is_unconfirmed }),
+            }
+        }
+        Self {
+            replica: state.mark.replica.map(|replica| replica.0),
+            commit: state.hard_state.commit.0,
+            has_lost_entries: state.hard_state.has_lost_entries,
+            base: base.index.0,
+            last: state.last_id().index.0,
+            terms: terms.map(|id| (id.index.0, id.term.0)).collect(),
+            snapshot: state.mark.snapshot.index.0,
+            is_snapshot_damaged: state.is_snapshot_damaged(),
+            damaged,
+        }
+    }
+
+    /// Returns the term of the entry at `index`, if that is in the log or is its base.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        let runs = self.terms.partition_point(|(first, _)| *first <= index);
+        self.terms.get(runs.checked_sub(1)?).filter(|_| index <= self.last).map(|(_, term)| *term)
+    }
+
+    /// Returns the term of the last entry.
+    pub fn last_term(&self) -> u64 {
+        self.term(self.last).unwrap_or_default()
+    }
+
+    /// Returns whether the log has an entry with this index and term, which may be damaged.
+    pub fn contains(&self, index: u64, term: u64) -> bool {
+        index > self.base && self.term(index) == Some(term)
+    }
+
+    /// Returns whether the log has an intact entry with this index and term.
+    pub fn has_intact(&self, index: u64, term: u64) -> bool {
+        let runs = self.damaged.partition_point(|run| run.last < index);
+        self.contains(index, term) && self.damaged.get(runs).is_none_or(|run| run.first > index)
+    }
+}

@@ -1,0 +1,271 @@
+//! Tests of a log without failures.
+
+use std::fs;
+
+use super::{files::*, *};
+use crate::format::{
+    entry::Position,
+    record::{Head, Offsets, WriteSize},
+};
+
+#[test]
+fn a_new_log_is_empty_and_has_its_initial_members() {
+    let directory = directory();
+    let storage = open(directory.path());
+    let state = storage.reader().initial_state().unwrap();
+    assert_eq!((state.hard_state, state.membership), (HardState::default(), initial_members()));
+    assert_eq!(held(&storage), "nothing after 0");
+    assert!(storage.reader().snapshot().unwrap().is_none());
+}
+
+#[test]
+fn what_was_synced_is_there_after_reopening() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&Ready { hard_state: Some(hard_state(2, 1, 0)), ..ready_of(run(2, 1, 3)) }).unwrap();
+    storage.write(&ready_of(run(2, 4, 4))).unwrap();
+    kill(storage);
+    for _ in 0..3 {
+        let storage = open(directory.path());
+        assert_eq!(held(&storage), "1@2 2@2 3@2 4@2");
+        assert_eq!(storage.reader().hard_state(), hard_state(2, 1, 0));
+    }
+}
+
+#[test]
+fn what_was_only_staged_is_not_seen() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.stage(&ready_of(run(1, 1, 3))).unwrap();
+    assert_eq!(held(&storage), "nothing after 0");
+    storage.sync().unwrap();
+    assert_eq!(held(&storage), "1@1 2@1 3@1");
+}
+
+#[test]
+fn several_readys_become_durable_with_one_write_to_each_zone_and_one_flush() {
+    let (directory, files) = (directory(), Observed::default());
+    let mut storage = open_in(&files, directory.path()).unwrap();
+    files.take_calls();
+    storage.stage(&ready_of(run(1, 1, 3))).unwrap();
+    storage.stage(&ready_of(run(2, 2, 5))).unwrap();
+    storage.stage(&vote(hard_state(3, 2, 1))).unwrap();
+    assert!(files.take_calls().is_empty(), "staging writes nothing");
+    storage.sync().unwrap();
+    assert_eq!(
+        files.take_calls(),
+        ["write", "write", "sync"].map(|verb| format!("{verb} segment-0000000000000001"))
+    );
+    storage.sync().unwrap();
+    assert!(files.take_calls().is_empty(), "nothing was staged, so nothing is done");
+    kill(storage);
+    let storage = open(directory.path());
+    assert_eq!(held(&storage), "1@1 2@2 3@2 4@2 5@2");
+    assert_eq!(storage.reader().hard_state(), hard_state(3, 2, 1));
+}
+
+#[test]
+fn a_vote_beside_runs_of_no_entries_is_written() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&Ready { hard_state: Some(hard_state(4, 2, 0)), ..ready_of(Entries::EMPTY) }).unwrap();
+    kill(storage);
+    assert_eq!(open(directory.path()).reader().hard_state(), hard_state(4, 2, 0));
+}
+
+#[test]
+fn a_log_goes_on_over_many_segments() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    let mut expected = Vec::new();
+    for index in 1..=200 {
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+        expected.push(format!("{index}@1"));
+    }
+    assert!(segments(directory.path()) > 4, "{:?}", names(directory.path()));
+    assert_eq!(held(&storage), expected.join(" "));
+    kill(storage);
+    assert_eq!(held(&open(directory.path())), expected.join(" "));
+}
+
+#[test]
+fn a_frame_larger_than_a_segment_gets_one_of_its_size() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run_of_bytes(1, 1, 3, 40_000))).unwrap();
+    storage.write(&ready_of(run(1, 4, 4))).unwrap();
+    assert_eq!(held(&storage), "1@1 2@1 3@1 4@1");
+    kill(storage);
+    assert_eq!(held(&open(directory.path())), "1@1 2@1 3@1 4@1");
+}
+
+#[test]
+fn reads_are_bounded_by_weight_and_by_the_last_index() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run_of_bytes(1, 1, 9, 100))).unwrap();
+    let reader = storage.reader();
+    let ids =
+        |first, last, bytes| reader.entries(LogIndex(first), LogIndex(last), bytes).unwrap().to_string();
+    let one = Entry::OVERHEAD + 100;
+    assert_eq!(ids(3, 9, 0), "[3@1]");
+    assert_eq!(ids(3, 9, 2 * one), "[3@1 4@1]");
+    assert_eq!(ids(3, 9, 3 * one - 1), "[3@1 4@1]");
+    assert_eq!(ids(8, 99, usize::MAX), "[8@1 9@1]");
+    assert_eq!(ids(8, 8, usize::MAX), "[8@1]");
+    assert!(matches!(reader.entries(LogIndex(10), LogIndex(10), 1), Err(StorageError::Unavailable(_))));
+    assert!(matches!(reader.entries(LogIndex(0), LogIndex(1), 1), Err(StorageError::Compacted(_))));
+}
+
+#[test]
+fn compaction_drops_what_the_snapshot_contains() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    for index in 1..=150 {
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+    }
+    storage.write(&vote(hard_state(1, 1, 150))).unwrap();
+    let before = segments(directory.path());
+    let snapshot = snapshot_at(1, 140);
+    save(&storage, &snapshot).unwrap();
+    storage.compact(snapshot.clone(), 5).unwrap();
+    for life in 0..3 {
+        assert_eq!(held(&storage).split(' ').next(), Some("136@1"), "life {life}");
+        assert_eq!(storage.reader().term(LogIndex(135)).unwrap(), Term(1));
+        assert!(matches!(storage.reader().term(LogIndex(134)), Err(StorageError::Compacted(_))));
+        assert_eq!(snapshot_in(&storage), snapshot);
+        assert!(segments(directory.path()) < before, "{:?}", names(directory.path()));
+        drop(storage);
+        storage = open(directory.path());
+    }
+}
+
+#[test]
+fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run(1, 1, 9))).unwrap();
+    let install = Ready {
+        snapshot: Some(Box::new(snapshot_at(3, 20))),
+        hard_state: Some(hard_state(3, 2, 20)),
+        ..ready_of(run(3, 21, 22))
+    };
+    storage.write(&install).unwrap();
+    storage.write(&ready_of(run(3, 23, 23))).unwrap();
+    kill(storage);
+    let storage = open(directory.path());
+    assert_eq!(held(&storage), "21@3 22@3 23@3");
+    assert_eq!(storage.reader().term(LogIndex(20)).unwrap(), Term(3));
+    assert_eq!(snapshot_in(&storage), snapshot_at(3, 20));
+}
+
+/// A damaged copy of an entry is replaced by the original only if the log contains that.
+#[test]
+fn a_log_contains_no_entry_of_another_term_and_not_its_base() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage
+        .write(&Ready {
+            snapshot: Some(Box::new(snapshot_at(3, 20))),
+            hard_state: Some(hard_state(4, 2, 20)),
+            ..ready_of(run(3, 21, 21))
+        })
+        .unwrap();
+    let contains = |(term, index)| storage.group.state.read().contains(EntryId::new(term, index));
+    assert_eq!([(3, 20), (3, 21), (4, 21), (3, 22)].map(contains), [false, true, false, false]);
+}
+
+#[test]
+fn a_log_keeps_its_incarnation_and_another_has_another() {
+    let (one, other) = (directory(), directory());
+    let by_chance = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
+    let incarnation = |path: &Path| open_with(by_chance.clone(), path, logger()).unwrap().incarnation();
+    assert_eq!(incarnation(one.path()), incarnation(one.path()));
+    assert_ne!(incarnation(one.path()), incarnation(other.path()));
+}
+
+#[test]
+fn a_thread_prepares_segments_while_the_log_is_written() {
+    let directory = directory();
+    let background = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
+    let open = || open_with(background.clone(), directory.path(), logger()).unwrap();
+    let mut storage = open();
+    for index in 1..=300 {
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+        if index % 100 == 0 {
+            storage.write(&vote(hard_state(1, 1, index))).unwrap();
+            storage.compact(snapshot_at(1, index), 10).unwrap();
+        }
+    }
+    drop(storage);
+    assert!(held(&open()).starts_with("291@1 "));
+    assert!(segments(directory.path()) <= 2, "{:?}", names(directory.path()));
+}
+
+/// A panic of the file system while it creates a spare file must not stop the log, on whichever thread it happens.
+#[test]
+fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
+    let (directory, files) = (directory(), Observed::default());
+    drop(open_in(&files, directory.path()).unwrap());
+    for name in names(directory.path()).iter().filter(|name| name.starts_with("spare")) {
+        fs::remove_file(directory.path().join(name)).unwrap();
+    }
+    files.panic_once("create spare");
+    let mut storage = open_with(
+        DiskOptions { overrides: Overrides::default(), ..options(&files) },
+        directory.path(),
+        logger(),
+    )
+    .unwrap();
+    for index in 1..=100 {
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+    }
+    assert!(segments(directory.path()) > 2);
+}
+
+#[test]
+fn zeros_are_written_only_when_no_old_segment_has_come_back() {
+    let (directory, files) = (directory(), Observed::default());
+    let mut storage = open_in(&files, directory.path()).unwrap();
+    let zeros = |storage: &mut DiskStorage, first: u64, last: u64| {
+        files.take_calls();
+        for index in first..=last {
+            storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+        }
+        files.take_calls().iter().filter(|call| call.starts_with("create spare")).count()
+    };
+    // Seventeen of these entries fill half a segment, and thirty a whole one.
+    assert_eq!(zeros(&mut storage, 1, 15), 0);
+    assert_eq!(zeros(&mut storage, 16, 35), 1);
+    assert_eq!(zeros(&mut storage, 36, 125), 3, "one for each further segment");
+    storage.compact(snapshot_at(1, 125), 0).unwrap();
+    assert_eq!(zeros(&mut storage, 126, 240), 0, "the old segments have come back, and are used again");
+    assert!(zeros(&mut storage, 241, 330) > 0);
+}
+
+#[test]
+fn a_segment_whose_offsets_cannot_be_expressed_is_refused() {
+    for segment_bytes in [DiskOptions::SEGMENT_BYTES_MIN - 1, DiskOptions::SEGMENT_BYTES_MAX + 1, u64::MAX] {
+        let options = DiskOptions { segment_bytes, ..options(&Observed::default()) };
+        let error = open_with(options, directory().path(), logger()).err().unwrap().to_string();
+        assert_eq!(error, format!("segment_bytes is {segment_bytes}: it must be from 16 KiB to 32 GiB"));
+    }
+    let last = DiskOptions::SEGMENT_BYTES_MAX - 16;
+    assert_eq!(Position::new(last, 0).offset(), last);
+    assert_eq!(Head::new(0, Offsets { index: 0, data: last }, &[]).start(), last);
+
+    let directory = directory();
+    let storage = open(directory.path());
+    let size = WriteSize { record: 100, entries: DiskOptions::SEGMENT_BYTES_MAX };
+    let error = storage.log.writer().unwrap().next_segment(size).unwrap_err().to_string();
+    assert!(error.contains("larger than a file of the log can be"), "{error}");
+}
+
+#[test]
+fn members_that_could_not_be_read_back_are_refused() {
+    let directory = directory();
+    let log = try_open_log(&Observed::default(), directory.path()).unwrap();
+    let error =
+        log.group(GroupId::DEFAULT, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
+    assert!(error.to_string().contains("no valid members"), "{error}");
+}

@@ -1,0 +1,85 @@
+//! Reads and damages the files of a log.
+
+use std::{fs, os::unix::fs::FileExt as _};
+
+use super::*;
+use crate::{
+    Damage, LocalFileSystem,
+    format::record::Offsets,
+    recovery::{Listing, Reading, Replay},
+};
+
+/// The place of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Place {
+    pub(super) start: Offsets,
+    /// The offset of the first entry.
+    pub(super) entries: u64,
+    pub(super) end: Offsets,
+}
+
+/// Returns the writes in a segment, without the one that creates the group.
+pub(super) fn writes(path: &Path) -> Vec<Place> {
+    let (listing, mut places) =
+        (Listing::read(&LocalFileSystem, path.parent().unwrap()).unwrap(), Vec::<Place>::new());
+    Replay::read(&LocalFileSystem, &listing, Reading::READ_ONLY, &mut |segment, write| {
+        let start = places.last().map_or(segment.zones().first_write(), |last| last.end);
+        places.extend((segment.path == path).then_some(Place {
+            start,
+            entries: write.entries,
+            end: write.end,
+        }));
+    })
+    .unwrap();
+    places.split_off(usize::from(FileName::of(path) == Some(FileName::Segment(1))))
+}
+
+/// Returns the bytes of a file in this range.
+pub(super) fn bytes_of(path: &Path, range: std::ops::Range<u64>) -> Vec<u8> {
+    fs::read(path).unwrap()[to_usize(range.start)..to_usize(range.end)].to_vec()
+}
+
+/// Overwrites a part of a file.
+pub(super) fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
+    fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+}
+
+pub(super) fn segment(directory: &Path, sequence: u64) -> PathBuf {
+    FileName::Segment(sequence).path(directory)
+}
+
+pub(super) fn segments_of(directory: &Path) -> Vec<PathBuf> {
+    let names = names(directory).into_iter().filter(|name| name.starts_with("segment"));
+    names.map(|name| directory.join(name)).collect()
+}
+
+/// Opens a damaged log, and returns the damage.
+pub(super) fn damage(directory: &Path) -> Damage {
+    match try_open(directory) {
+        Err(OpenError::Damaged(damage)) => damage,
+        Err(other) => panic!("another error: {other}"),
+        Ok(storage) => panic!("it was opened: {}", held(&storage)),
+    }
+}
+
+/// Creates a log from `count` `Ready`s with one entry each, and kills its process.
+pub(super) fn killed_log(directory: &Path, count: u64) {
+    let mut storage = open(directory);
+    for index in 1..=count {
+        storage.write(&ready_of(run(1, index, index))).unwrap();
+    }
+    kill(storage);
+}
+
+/// Returns the sorted names of the files in a directory, without the lock.
+pub(super) fn names(directory: &Path) -> Vec<String> {
+    let names = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name());
+    let mut names: Vec<_> =
+        names.map(|name| name.into_string().unwrap()).filter(|name| name != "lock").collect();
+    names.sort_unstable();
+    names
+}
+
+pub(super) fn segments(directory: &Path) -> usize {
+    names(directory).iter().filter(|name| name.starts_with("segment")).count()
+}

@@ -1,0 +1,75 @@
+//! Tests what a log reports about its room on the disk.
+
+use std::{io, sync::Mutex};
+
+use slog::{Drain, Level, Never, OwnedKVList, Record};
+
+use super::*;
+
+#[derive(Clone, Default)]
+struct Lines(Arc<Mutex<Vec<String>>>);
+
+impl Drain for Lines {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
+        if record.level().is_at_least(Level::Info) && record.msg().to_string().contains("the disk") {
+            self.0.lock().unwrap().push(record.msg().to_string());
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
+    let (directory, files, lines) = (directory(), Observed::default(), Lines::default());
+    files.set_free_bytes(7 * options(&files).segment_bytes);
+    let logger = Logger::root(lines.clone(), o!());
+    let mut storage = open_with(options(&files), directory.path(), logger).unwrap();
+    let told = || {
+        crate::logging::flush();
+        std::mem::take(&mut *lines.0.lock().unwrap())
+    };
+    assert!(told().concat().contains("is almost full, with 0 MiB left: free some space"));
+
+    // The log checks the free space when segments are created or removed.
+    let mut fill =
+        |from| (from..from + 20).for_each(|n| storage.write(&ready_of(run_of_bytes(1, n, n, 4000))).unwrap());
+    fill(1);
+    assert_eq!(told(), [""; 0], "it has said so a moment ago");
+    files.set_free_bytes(8 * options(&files).segment_bytes);
+    fill(21);
+    let over = told();
+    assert!(over.len() == 1 && over[0].contains("has enough free space again"), "{over:?}");
+}
+
+#[test]
+fn a_failure_to_prepare_the_next_segment_is_a_condition_unless_the_disk_is_only_full() {
+    for (kind, is_raised) in [(io::ErrorKind::PermissionDenied, true), (io::ErrorKind::StorageFull, false)] {
+        let (directory, files) = (directory(), Observed::default());
+        let log = try_open_log(&files, directory.path()).unwrap();
+        let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members()).unwrap();
+        files.fail_always("create", kind);
+        (1..=2).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 4000))).unwrap());
+        let conditions = format!("{:?}", log.open.shared.conditions.list());
+        assert_eq!(conditions.contains("cannot prepare the next file"), is_raised, "{conditions}");
+    }
+}
+
+#[test]
+fn a_new_log_uses_little_of_its_first_segment() {
+    let directory = directory();
+    let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
+    let room = DiskLog::open(directory.path(), options, logger()).unwrap().room().unwrap();
+    assert!(room.used_bytes <= 8192 && room.allocated_bytes >= 1 << 20, "{} bytes", room.used_bytes);
+}
+
+/// Like ramfs, procfs reports that it has no blocks.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_file_system_without_a_size_is_not_full() {
+    use crate::{FileSystem as _, LocalFileSystem};
+    let error = LocalFileSystem.free_bytes(Path::new("/proc")).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::Unsupported);
+}

@@ -1,0 +1,255 @@
+//! Tests the hazards of reading: damaged data is never used, and missing acknowledged data is noticed.
+
+use std::fs;
+
+use rand::{Rng as _, SeedableRng as _};
+
+use super::{files::*, *};
+use crate::format::{
+    codec::encode,
+    record::{Change, Frame, GroupFrame, Head, Record, Run},
+};
+
+#[test]
+fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
+    let directory = directory();
+    killed_log(directory.path(), 5);
+    let path = segment(directory.path(), 1);
+    let entry = writes(&path)[2].entries;
+    overwrite(&path, entry + 10, b"~");
+    let damage = damage(directory.path());
+    assert_eq!((&damage.path, damage.offset), (&path, entry));
+    let message = OpenError::from(damage).to_string();
+    assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
+    assert!(message.contains("remove it from the cluster"), "it says what to do: {message}");
+}
+
+#[test]
+fn hazard_07_zeros_are_damage_and_not_the_end() {
+    for lost in [1, 3, 5, 6] {
+        let directory = directory();
+        let mut storage = open(directory.path());
+        for index in 1..=7 {
+            storage.write(&ready_of(run_of_bytes(1, index, index, 900))).unwrap();
+        }
+        kill(storage);
+        let path = segment(directory.path(), 1);
+        // Five writes are longer than a page, and the sixth is the last one.
+        let (first, last) = (writes(&path)[1], writes(&path)[lost]);
+        overwrite(&path, first.start.data, &vec![0; to_usize(last.end.data - first.start.data)]);
+        assert_eq!(damage(directory.path()).offset, first.entries);
+    }
+}
+
+#[test]
+fn hazard_07_a_closed_log_knows_damage_to_its_last_frame() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run(1, 1, 1))).unwrap();
+    storage.write(&ready_of(run(1, 2, 2))).unwrap();
+    drop(storage);
+    let path = segment(directory.path(), 1);
+    let [_, last, _closing] = writes(&path)[..] else { panic!("three writes") };
+    overwrite(&path, last.entries + 10, b"~");
+    assert_eq!(damage(directory.path()).offset, last.entries);
+}
+
+#[test]
+fn hazard_07_a_last_write_without_its_head_is_not_taken_for_torn() {
+    let directory = directory();
+    killed_log(directory.path(), 2);
+    let path = segment(directory.path(), 1);
+    let last = writes(&path)[1];
+    overwrite(&path, last.start.data, &[0; 512]);
+    assert_eq!(damage(directory.path()).offset, last.entries);
+}
+
+#[test]
+fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    for index in 1..=60 {
+        storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+    }
+    kill(storage);
+    let path = segment(directory.path(), 1);
+    // The segment is as it was before its last write.
+    let last = *writes(&path).last().unwrap();
+    let seed = crate::format::codec::seed(0, [7, 1]);
+    for offset in last.start.both() {
+        let marker = Head::new(seed, last.start, &[]).encode(seed, offset, &[]);
+        overwrite(&path, offset, &[marker, vec![0; 496]].concat());
+    }
+    assert_eq!(damage(directory.path()).offset, last.start.data);
+}
+
+#[test]
+fn hazard_07_missing_and_shortened_segments_are_missed() {
+    let write = |directory: &Path| {
+        let mut storage = open(directory);
+        for index in 1..=120 {
+            storage.write(&ready_of(run_of_bytes(1, index, index, 300))).unwrap();
+        }
+        kill(storage);
+        segments_of(directory)
+    };
+    let count = write(directory().path()).len();
+    assert!(count >= 3);
+    for missing in 0..count {
+        let directory = directory();
+        let path = write(directory.path()).swap_remove(missing);
+        fs::remove_file(&path).unwrap();
+        assert!(damage(directory.path()).what.contains("missing"), "{}", path.display());
+    }
+    for shortened in 0..count {
+        let directory = directory();
+        let path = write(directory.path()).swap_remove(shortened);
+        fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(6000).unwrap();
+        assert_eq!(damage(directory.path()).what, "the file is cut short", "{}", path.display());
+    }
+}
+
+#[test]
+fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run(1, 1, 2))).unwrap();
+    assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "nothing writes such a log");
+    let mut writer = storage.log.writer().unwrap();
+    writer.stage(GroupFrame::new(GroupId::DEFAULT, hard_state(1, 1, 3), Change::Append), [].iter()).unwrap();
+    writer.flush().unwrap();
+    drop(writer);
+    kill(storage);
+    assert_eq!(damage(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
+}
+
+/// Overwrites a random part of the log with random bytes. The result may be damage or a torn tail, but every entry that
+/// is read must be correct.
+#[test]
+fn hazard_14_noise_is_never_read_as_entries() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    for index in 1..=8 {
+        storage.write(&ready_of(run_of_bytes(1, 3 * index - 2, 3 * index, 60))).unwrap();
+    }
+    kill(storage);
+    let path = segment(directory.path(), 1);
+    let (good, writes) = (fs::read(&path).unwrap(), writes(&path));
+    let (start, end) = (writes[0].start.both(), writes[7].end.both());
+    let mut refused = 0;
+    for seed in 0..200 {
+        let mut chance = rand_pcg::Pcg64::seed_from_u64(seed as u64);
+        let mut noise = vec![0; chance.random_range(1..200)];
+        chance.fill(&mut noise[..]);
+        fs::write(&path, &good).unwrap();
+        overwrite(&path, chance.random_range(start[seed % 2]..end[seed % 2]), &noise);
+        match try_open(directory.path()) {
+            Err(_) => refused += 1,
+            Ok(storage) => {
+                // This also checks that each entry has its own data.
+                held(&storage);
+                let last = storage.reader().last_index().unwrap();
+                assert!(last >= LogIndex(21), "seed {seed}: more than the last write is gone: {last}");
+                kill(storage);
+            }
+        }
+    }
+    assert!((50..200).contains(&refused), "{refused}");
+}
+
+/// Tests wrong lengths and counts with a correct checksum, as a bug or an attacker could write them.
+#[test]
+fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
+    let forged = [(2, vec![u32::MAX]), (2, vec![5000; 4]), (u64::MAX, vec![0, 0]), (0, vec![0]), (2, vec![])];
+    for ((index, sizes), index_offset) in forged.into_iter().zip([None, None, None, None, Some(u64::MAX)]) {
+        let directory = directory();
+        killed_log(directory.path(), 1);
+        let (path, seed) = (segment(directory.path(), 1), crate::format::codec::seed(0, [7, 1]));
+        let (at, runs) = (writes(&path)[0].end, vec![Run { first: EntryId::new(1, index), sizes }]);
+        let frames = vec![Frame::Group(GroupFrame {
+            runs,
+            ..GroupFrame::new(GroupId::DEFAULT, HardState::default(), Change::Append)
+        })];
+        let record = encode(&Record {
+            index_offset: index_offset.unwrap_or(at.index),
+            first_segment: u64::MAX,
+            is_atomic: false,
+            frames,
+        });
+        for offset in at.both() {
+            overwrite(&path, offset, &Head::new(seed, at, &record).encode(seed, offset, &record));
+        }
+        assert!(crate::inspect(directory.path()).unwrap().is_damaged(), "{record:?}");
+        assert!(try_open(directory.path()).ok().is_none_or(|storage| held(&storage) == "1@1"), "{record:?}");
+    }
+}
+
+#[test]
+fn hazard_14_payloads_that_look_like_frames_are_not_taken_for_any() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run(1, 1, 1))).unwrap();
+    let path = segment(directory.path(), 1);
+    let first = writes(&path)[0];
+    // Write a command whose data are copies of a write at all alignments, and then tear it.
+    let copy = [bytes_of(&path, first.start.data..first.end.data + 16), vec![0]].concat();
+    let command = Entry::command(EntryId::new(1, 2), copy.repeat(16));
+    storage.write(&ready_of(Entries::try_from(vec![command]).unwrap())).unwrap();
+    kill(storage);
+    overwrite(&path, writes(&path)[1].entries, &[0; 8]);
+    assert_eq!(held(&open(directory.path())), "1@1");
+}
+
+#[test]
+fn hazard_15_a_log_has_one_owner() {
+    let directory = directory();
+    let storage = open(directory.path());
+    let error = try_open(directory.path()).err().unwrap();
+    assert!(matches!(error, OpenError::InUse(_)), "{error}");
+    assert!(error.to_string().contains("stop the other process"), "{error}");
+    drop(storage);
+    assert!(try_open(directory.path()).is_ok());
+}
+
+#[test]
+fn hazard_16_every_read_is_checked() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&ready_of(run_of_bytes(1, 1, 5, 100))).unwrap();
+    let position = storage.group.state.read().positions(LogIndex(3)).unwrap().1[0];
+    overwrite(&segment(directory.path(), 1), position.offset() + 50, b"~");
+    let reader = storage.reader();
+    assert_eq!(reader.entries(LogIndex(1), LogIndex(2), usize::MAX).unwrap().len(), 2);
+    let error = reader.entries(LogIndex(1), LogIndex(5), usize::MAX).unwrap_err();
+    assert!(matches!(error, StorageError::Io(_)), "not an entry that is missing: {error}");
+    let place = format!("segment-0000000000000001 is damaged at offset {}: entry 3", position.offset());
+    assert!(error.to_string().contains(&place), "{error}");
+}
+
+/// Changes each byte of a small log in turn. The log must then be unchanged, or be refused.
+#[test]
+fn hazard_18_no_flipped_byte_changes_what_is_read() {
+    let directory = directory();
+    let mut storage = open(directory.path());
+    storage.write(&Ready { hard_state: Some(hard_state(1, 1, 0)), ..ready_of(run(1, 1, 2)) }).unwrap();
+    storage.write(&ready_of(run(2, 2, 3))).unwrap();
+    storage.write(&vote(hard_state(3, 2, 1))).unwrap();
+    kill(storage);
+    let path = segment(directory.path(), 1);
+    let (good, end) = (fs::read(&path).unwrap(), writes(&path)[2].end);
+    let mut refused = 0;
+    for offset in (0..end.index + 32).chain(4096..end.data + 32) {
+        let mut bad = good.clone();
+        bad[to_usize(offset)] ^= 0x10;
+        fs::write(&path, bad).unwrap();
+        match try_open(directory.path()) {
+            Err(_) => refused += 1,
+            Ok(storage) => {
+                assert_eq!(held(&storage), "1@1 2@2 3@2", "offset {offset}");
+                assert_eq!(storage.reader().hard_state(), hard_state(3, 2, 1), "offset {offset}");
+                kill(storage);
+            }
+        }
+    }
+    assert_eq!(refused, 3 * 12, "only the bytes of the three entries have no copy");
+}

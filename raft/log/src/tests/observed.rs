@@ -1,0 +1,215 @@
+//! The real file system, which records all changes and can be told to fail.
+//!
+//! Flushes are only recorded. These tests cannot cut the power of a real disk, so they would not notice a difference,
+//! and on a busy disk they would spend most of their time waiting for flushes. The tests in
+//! `raft/simulator/tests/durability` simulate power failures.
+
+use std::{
+    ffi::{OsStr, OsString},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use parking_lot::Mutex;
+
+use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode};
+
+/// Clones share their records.
+#[derive(Clone, Default)]
+pub(crate) struct Observed {
+    inner: Arc<Mutex<Observations>>,
+}
+
+#[derive(Default)]
+struct Observations {
+    calls: Vec<String>,
+    failures: Vec<Failure>,
+    /// The current names of the open files.
+    open: Vec<Weak<Mutex<PathBuf>>>,
+    free_bytes: Option<u64>,
+    /// The name of a file, and the number of a page in it.
+    unreadable: Option<(OsString, u64)>,
+    are_reads_failing: bool,
+}
+
+struct Failure {
+    /// The beginning of the call that fails.
+    call: String,
+    /// The error, or `None` for a panic.
+    kind: Option<io::ErrorKind>,
+    once: bool,
+}
+
+impl Observed {
+    /// Returns the changes since the last call of this method, as `verb file`.
+    pub(crate) fn take_calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.inner.lock().calls)
+    }
+
+    /// Makes the next call fail that begins with `call`.
+    pub(crate) fn fail_once(&self, call: &str, kind: io::ErrorKind) {
+        self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: Some(kind), once: true });
+    }
+
+    /// Makes the next call panic that begins with `call`.
+    pub(super) fn panic_once(&self, call: &str) {
+        self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: None, once: true });
+    }
+
+    /// Makes all calls fail that begin with `call`.
+    pub(super) fn fail_always(&self, call: &str, kind: io::ErrorKind) {
+        self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: Some(kind), once: false });
+    }
+
+    pub(super) fn fail_no_more(&self) {
+        self.inner.lock().failures.clear();
+    }
+
+    /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which repairs it.
+    pub(crate) fn make_unreadable(&self, name: &OsStr, page: u64) {
+        self.inner.lock().unreadable = Some((name.to_owned(), page));
+    }
+
+    /// Makes all reads fail, or work again.
+    pub(crate) fn fail_reads(&self, are_failing: bool) {
+        self.inner.lock().are_reads_failing = are_failing;
+    }
+
+    /// Returns how many files were opened.
+    pub(super) fn opened(&self) -> usize {
+        self.inner.lock().open.len()
+    }
+
+    /// Sets the free space that the disk reports from now on.
+    pub(super) fn set_free_bytes(&self, free_bytes: u64) {
+        self.inner.lock().free_bytes = Some(free_bytes);
+    }
+
+    fn record(&self, verb: &str, path: &Path) -> io::Result<()> {
+        let call = format!("{verb} {}", path.file_name().map_or(".".into(), |name| name.to_string_lossy()));
+        let mut inner = self.inner.lock();
+        let fails = inner.failures.iter().position(|failure| call.starts_with(&failure.call));
+        inner.calls.push(call);
+        let Some(at) = fails else { return Ok(()) };
+        let kind = inner.failures[at].kind;
+        if inner.failures[at].once {
+            inner.failures.remove(at);
+        }
+        drop(inner);
+        match kind {
+            Some(kind) => Err(kind.into()),
+            None => panic!("told to panic"),
+        }
+    }
+}
+
+impl FileSystem for Observed {
+    fn create_directories(&self, path: &Path) -> io::Result<()> {
+        LocalFileSystem.create_directories(path)
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
+        LocalFileSystem.list(directory)
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
+        if mode == OpenMode::CreateNew {
+            self.record("create", path)?;
+        }
+        let file = LocalFileSystem.open(path, mode)?;
+        let path = Arc::new(Mutex::new(path.to_owned()));
+        self.inner.lock().open.push(Arc::downgrade(&path));
+        Ok(Box::new(ObservedFile { file, path, observed: self.clone() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.record("rename to", to)?;
+        LocalFileSystem.rename(from, to)?;
+        for path in self.inner.lock().open.iter().filter_map(Weak::upgrade) {
+            let mut path = path.lock();
+            if *path == from {
+                to.clone_into(&mut path);
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.record("remove", path)?;
+        LocalFileSystem.remove(path)
+    }
+
+    fn sync_directory(&self, path: &Path) -> io::Result<()> {
+        assert!(path.is_dir(), "{} is no directory", path.display());
+        self.record("sync directory", Path::new("."))
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        LocalFileSystem.lock(path)
+    }
+
+    fn free_bytes(&self, directory: &Path) -> io::Result<u64> {
+        let told = self.inner.lock().free_bytes;
+        told.map_or_else(|| LocalFileSystem.free_bytes(directory), Ok)
+    }
+}
+
+struct ObservedFile {
+    file: Box<dyn File>,
+    path: Arc<Mutex<PathBuf>>,
+    observed: Observed,
+}
+
+impl ObservedFile {
+    fn record(&self, verb: &str) -> io::Result<()> {
+        // The path must not stay locked, because `rename` locks it after the observations.
+        let path = self.path.lock().clone();
+        self.observed.record(verb, &path)
+    }
+
+    /// Returns how many of these bytes are in the unreadable page.
+    fn unreadable_bytes(&self, offset: u64, length: usize) -> u64 {
+        let unreadable = self.observed.inner.lock().unreadable.clone();
+        let page = unreadable.filter(|(name, _)| self.path.lock().file_name() == Some(name));
+        page.map_or(0, |(_, page)| {
+            (offset + length as u64).min((page + 1) * 4096).saturating_sub(offset.max(page * 4096))
+        })
+    }
+}
+
+impl File for ObservedFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if self.unreadable_bytes(offset, buffer.len()) > 0 || self.observed.inner.lock().are_reads_failing {
+            return Err(io::Error::other("bad sector"));
+        }
+        self.file.read_at(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        self.record("write")?;
+        match self.unreadable_bytes(offset, bytes.len()) {
+            0 => {}
+            4096 => self.observed.inner.lock().unreadable = None,
+            _ => return Err(io::Error::other("bad sector")),
+        }
+        self.file.write_at(bytes, offset)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.record("sync")
+    }
+
+    fn sync_all(&self) -> io::Result<()> {
+        self.record("sync")
+    }
+
+    fn size(&self) -> io::Result<u64> {
+        self.file.size()
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.record("resize")?;
+        self.file.set_size(size)
+    }
+}

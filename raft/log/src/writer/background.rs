@@ -1,0 +1,304 @@
+//! Work that must not delay commits: preparing the next segment, and removing files that are no longer needed.
+//!
+//! When the current segment is half full, the background worker makes sure that a spare file is ready to become the
+//! next one. If the disk is full, making the spare file fails at this point, while the current segment still has room.
+//! The background worker does not start earlier, because filling a whole new file with zeros is expensive. Until then,
+//! an old segment may become free, which can be reused without that.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use slog::debug;
+
+use crate::{
+    consensus::EntryId,
+    env::{
+        channel::{Receiver, RecvTimeoutError, Sender, unbounded},
+        sync::{Condvar, Mutex},
+    },
+    error::{IoContext, OpenError},
+    format::file_names::FileName,
+    group::GroupId,
+    health::{Kind, raise},
+    options::DiskOptions,
+    segment::{Segment, SpareFile},
+    shared::Shared,
+    snapshot,
+};
+
+/// Keeps a spare file ready and removes old files, either on a background thread or during the call.
+pub(crate) struct BackgroundWorker {
+    runner: Arc<TaskRunner>,
+    /// The queue of the background thread, or `None` if there is no thread.
+    tasks: Option<Sender<Task>>,
+}
+
+/// A task of the background worker.
+type Task = Box<dyn FnOnce(&TaskRunner) + Send>;
+
+struct TaskRunner {
+    shared: Arc<Shared>,
+    segment_bytes: u64,
+    spares: Mutex<Spares>,
+    changed: Condvar,
+    /// Whether the log is being closed. In that case, making a spare file can be abandoned.
+    is_closing: AtomicBool,
+}
+
+#[derive(Default)]
+struct Spares {
+    ready: VecDeque<SpareFile>,
+    in_progress: bool,
+    /// The shortage because of which the last attempt to make a spare file failed. Reset when one is ready.
+    failure: Option<Arc<OpenError>>,
+    /// Whether a caller has learned of this shortage.
+    is_failure_reported: bool,
+    /// The number in the name of the next spare file.
+    next_number: u64,
+}
+
+impl BackgroundWorker {
+    /// Creates the background worker. `ready` are the spare files that were found when the log was opened.
+    /// `next_number` is a number that no existing file has.
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        segment_bytes: u64,
+        ready: VecDeque<SpareFile>,
+        next_number: u64,
+    ) -> Self {
+        let spares = Mutex::new(Spares { ready, next_number, ..Spares::default() });
+        let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
+        shared.check_free_space(segment_bytes);
+        Self {
+            runner: Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing }),
+            tasks: None,
+        }
+    }
+
+    /// Leaves all further tasks to the thread that gets the result.
+    pub(super) fn delegate(&mut self) -> TaskQueue {
+        let (sender, tasks) = unbounded();
+        self.tasks = Some(sender);
+        TaskQueue { tasks, working: Working(Arc::clone(&self.runner)) }
+    }
+
+    /// Lets the thread end when it has removed the old files.
+    pub(super) fn close(&mut self) {
+        self.runner.is_closing.store(true, Ordering::Relaxed);
+        self.tasks = None;
+    }
+
+    /// Orders a spare file, because the current segment is half full. If making it fails, the log continues in the
+    /// current segment, and this function can be called again.
+    pub(crate) fn request_spare(&self) {
+        {
+            let mut spares = self.runner.spares.lock();
+            if spares.in_progress || !spares.ready.is_empty() {
+                return;
+            }
+            spares.in_progress = true;
+        }
+        self.give(Box::new(TaskRunner::prepare_spare));
+    }
+
+    /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
+    /// is none, makes one.
+    ///
+    /// # Errors
+    /// Returns [`OpenError::Io`] if the disk is full. In that case, the log has not changed.
+    pub(crate) fn take_spare(&self, size: u64) -> Result<SpareFile, OpenError> {
+        let mut spares = self.runner.spares.lock();
+        if size <= self.runner.segment_bytes {
+            while spares.ready.is_empty() && spares.in_progress {
+                self.runner.changed.wait(&mut spares);
+            }
+            if let Some(spare) = spares.ready.pop_front() {
+                spares.failure = None;
+                return Ok(spare);
+            }
+        }
+        let number = spares.take_number();
+        drop(spares);
+        let spare = self.runner.prepare(number, size.max(self.runner.segment_bytes))?;
+        self.runner.spares.lock().failure = None;
+        Ok(spare)
+    }
+
+    /// Returns a spare file that was not used to the list.
+    pub(crate) fn give_back(&self, spare: SpareFile) {
+        self.runner.spares.lock().ready.push_front(spare);
+    }
+
+    /// Returns why no spare file could be made, if none is ready.
+    pub(crate) fn failure(&self) -> Option<Arc<OpenError>> {
+        let spares = self.runner.spares.lock();
+        spares.failure.clone().filter(|_| spares.ready.is_empty())
+    }
+
+    /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log, the failed
+    /// attempt may be long ago.
+    pub(crate) fn confirm_failure(&self) -> Option<Arc<OpenError>> {
+        let mut spares = self.runner.spares.lock();
+        let has_failed = spares.failure.is_some() && spares.ready.is_empty();
+        let was_reported = std::mem::replace(&mut spares.is_failure_reported, has_failed);
+        let tries_again = has_failed && !was_reported && !std::mem::replace(&mut spares.in_progress, true);
+        drop(spares);
+        if tries_again {
+            self.runner.execute(Box::new(TaskRunner::prepare_spare));
+        }
+        self.failure()
+    }
+
+    /// Returns the size of the spare files that are ready.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        self.runner.spares.lock().ready.iter().map(|spare| spare.size).sum()
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.runner.segment_bytes
+    }
+
+    /// Reuses or removes segments that are no longer needed.
+    pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
+        if !segments.is_empty() {
+            self.give(Box::new(|runner| segments.into_iter().for_each(|segment| runner.retire(segment))));
+        }
+    }
+
+    /// Removes snapshots of a group, which are no longer needed.
+    pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
+        if !snapshots.is_empty() {
+            self.give(Box::new(move |runner| snapshot::remove(&runner.shared, group, &snapshots)));
+        }
+    }
+
+    fn give(&self, task: Task) {
+        match &self.tasks {
+            None => self.runner.execute(task),
+            Some(tasks) => {
+                if tasks.send(task).is_err() {
+                    // The background thread has panicked. From now on, segments are made by the calls that need them,
+                    // and old ones are not removed.
+                    self.runner.spares.lock().in_progress = false;
+                }
+            }
+        }
+    }
+}
+
+/// The tasks of the background thread.
+pub(super) struct TaskQueue {
+    // This is dropped first, so that no task is accepted after the work was marked as finished.
+    tasks: Receiver<Task>,
+    working: Working,
+}
+
+impl TaskQueue {
+    /// Waits for the next task, and executes it.
+    pub(super) fn execute_next(&self, timeout: Duration) -> Result<(), RecvTimeoutError> {
+        self.tasks.recv_timeout(timeout).map(|task| self.working.0.execute(task))
+    }
+}
+
+/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for it.
+struct Working(Arc<TaskRunner>);
+
+impl Drop for Working {
+    fn drop(&mut self) {
+        self.0.spares.lock().in_progress = false;
+        self.0.changed.notify_all();
+    }
+}
+
+/// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old segments are
+/// reused.
+///
+/// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to fill new
+/// files with zeros. Together, they need no more space than two segments of the default size.
+pub(crate) fn spares_max(segment_bytes: u64) -> usize {
+    usize::try_from((2 * DiskOptions::SEGMENT_BYTES_DEFAULT / segment_bytes).clamp(2, 8)).unwrap_or(2)
+}
+
+impl Spares {
+    fn take_number(&mut self) -> u64 {
+        self.next_number += 1;
+        self.next_number - 1
+    }
+}
+
+impl TaskRunner {
+    fn execute(&self, task: Task) {
+        task(self);
+        self.shared.check_free_space(self.segment_bytes);
+    }
+
+    fn prepare_spare(&self) {
+        let number = self.spares.lock().take_number();
+        let prepared = self.prepare(number, self.segment_bytes);
+        let mut spares = self.spares.lock();
+        (spares.in_progress, spares.failure) = (false, None);
+        match prepared {
+            Ok(spare) => spares.ready.push_back(spare),
+            Err(error) => {
+                debug!(self.shared.logger, "cannot prepare the next segment: {error}");
+                spares.failure = error.is_shortage().then(|| Arc::new(error));
+            }
+        }
+        self.changed.notify_all();
+    }
+
+    fn prepare(&self, number: u64, size: u64) -> Result<SpareFile, OpenError> {
+        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
+        let error = prepared.as_ref().err();
+        match error.filter(|error| !error.is_shortage() && !self.is_closing.load(Ordering::Relaxed)) {
+            Some(error) => raise!(
+                self.shared.conditions,
+                Kind::LogNotExtended,
+                "cannot prepare the next file of the log, so this server may stop when the current one is full: {error}"
+            ),
+            None => drop(self.shared.conditions.clear(Kind::LogNotExtended)),
+        }
+        prepared
+    }
+
+    /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is opened again.
+    fn retire(&self, segment: Arc<Segment>) {
+        let sequence = segment.sequence();
+        let has_room = self.spares.lock().ready.len() < spares_max(self.segment_bytes);
+        // Only reuse the file if no reader uses this segment any more, because readers must not see the new contents.
+        let retired = match Arc::try_unwrap(segment) {
+            Ok(segment) if has_room && segment.header.size == self.segment_bytes => self.reuse(segment),
+            Ok(segment) => self.remove(&segment),
+            Err(held) => self.remove(&held),
+        };
+        match retired {
+            Ok(()) => debug!(self.shared.logger, "segment {sequence} is no longer needed -> free it"),
+            Err(error) => self.shared.record_leftover(&error),
+        }
+    }
+
+    fn reuse(&self, segment: Segment) -> Result<(), OpenError> {
+        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        // Rename the file before changing it. A file with the name of a segment must never contain anything else.
+        let number = self.spares.lock().take_number();
+        let path = FileName::Spare(number).path(directory);
+        files.rename(&segment.path, &path).context("rename", &segment.path)?;
+        self.shared.sync_directory()?;
+        let mut spares = self.spares.lock();
+        spares.ready.push_back(SpareFile { path, file: segment.file, size: segment.header.size });
+        self.changed.notify_all();
+        Ok(())
+    }
+
+    fn remove(&self, segment: &Segment) -> Result<(), OpenError> {
+        self.shared.files.remove(&segment.path).context("remove", &segment.path)?;
+        self.shared.sync_directory()
+    }
+}

@@ -1,0 +1,113 @@
+//! An open log: its writer behind a lock, the lock on its directory, and its background thread.
+
+use std::{
+    io,
+    ops::{Deref, DerefMut},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{LogWriter, background::TaskQueue};
+use crate::{
+    consensus::StorageError,
+    env::{
+        channel::RecvTimeoutError,
+        sync::{Mutex, MutexGuard},
+        thread::{self, JoinHandle},
+    },
+    error::OpenError,
+    shared::Shared,
+};
+
+/// The last write of an idle log is confirmed after one or two of these intervals.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The state of an open log.
+pub(crate) struct OpenLog {
+    pub(crate) shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+    writer: Arc<Mutex<LogWriter>>,
+    // This must be the last field, because fields are dropped in order. Another process may open the log as soon as the
+    // lock is released.
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl OpenLog {
+    pub(crate) fn new(writer: LogWriter, lock: Box<dyn Send + Sync>) -> Self {
+        Self {
+            shared: Arc::clone(&writer.shared),
+            thread: None,
+            writer: Arc::new(Mutex::new(writer)),
+            _lock: lock,
+        }
+    }
+
+    pub(crate) fn start_thread(&mut self) -> io::Result<()> {
+        let (tasks, writer) = (self.writer.lock().background.delegate(), Arc::clone(&self.writer));
+        self.thread = Some(thread::spawn("log-background", move || maintain(&tasks, &writer))?);
+        Ok(())
+    }
+
+    /// Locks the writer of the log for the current thread.
+    ///
+    /// # Errors
+    /// Returns an error if a write or a flush has failed before, for any group.
+    pub(crate) fn writer(&self) -> Result<Writing<'_>, StorageError> {
+        let writer = self.writer.lock();
+        // This check must come after taking the lock, because a write of another group may have failed while this
+        // thread was waiting.
+        self.shared.check()?;
+        Ok(Writing(writer))
+    }
+}
+
+impl Drop for OpenLog {
+    fn drop(&mut self) {
+        self.writer.lock().background.close();
+        // A panic was already reported when it happened, and the log does not depend on this thread.
+        let _panicked = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Executes the background tasks, and confirms the last write when the log is idle. Until another write follows it, recovery
+/// cannot tell damage to its entries from a crash that has cut it off.
+fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
+    let mut before = None;
+    while let executed @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
+        // Do not wait for the lock. A writer can hold it while it waits for a spare file from this thread, which would deadlock.
+        let Some(mut writer) = executed.err().and_then(|_| writer.try_lock()).map(Writing) else { continue };
+        let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
+        if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
+            // An error has failed the log, and its next user learns that.
+            let _failed = writer.confirm();
+        }
+    }
+}
+
+/// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that no other
+/// thread continues from a half-finished write.
+pub(crate) struct Writing<'a>(MutexGuard<'a, LogWriter>);
+
+impl Deref for Writing<'_> {
+    type Target = LogWriter;
+
+    fn deref(&self) -> &LogWriter {
+        &self.0
+    }
+}
+
+impl DerefMut for Writing<'_> {
+    fn deref_mut(&mut self) -> &mut LogWriter {
+        &mut self.0
+    }
+}
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let (path, source) =
+                (self.0.shared.directory.clone(), io::Error::other("the thread has panicked"));
+            self.0.shared.fail(OpenError::Io { action: "write the log in", path, source });
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
+//!
+//! A command or a query may take long, and clients may send thousands at once. So the applier works in [time
+//! slices](time_slice), and keeps the rest as its **backlog**. Entries and queries have a slice each, so that neither can
+//! starve the other. A query may be answered later than its place among the jobs, because a newer state is as correct.
+
+pub(crate) mod activity;
+pub(crate) mod checkpoint;
+pub(crate) mod machine;
+mod time_slice;
+
+use std::{
+    any::Any,
+    collections::VecDeque,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use self::{
+    activity::{Activity, Call},
+    checkpoint::checkpoint_marker,
+    machine::{Machine, MachineStatus},
+    time_slice::TimeSlice,
+};
+use super::{
+    driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
+    error::{Part, StopReason, panic_message},
+    job_queue::JobQueue,
+    request::{
+        batch::Waiter,
+        outcome::{Outcome, RefusalReason, UnknownReason},
+        ticket::WakeUp,
+    },
+    status::failure::Failure,
+    thread_role::{THREAD_ROLE, ThreadRole},
+};
+use crate::{
+    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, SnapshotWriter, StorageError},
+    env::sync::Mutex,
+    util::resource_errors::lacks_descriptor,
+};
+
+/// A job for the state machine.
+pub(crate) enum ApplyJob {
+    /// Apply committed entries, and pass the responses to the clients. Each waiter has the index of its first command.
+    Apply { entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)> },
+    /// Answer a query. The entries that it must see were in earlier jobs.
+    Answer(AnyQuery, Waiter),
+    /// Answer a query for which the state is new enough already, without waiting for earlier jobs.
+    AnswerFirst(AnyQuery, Waiter),
+    /// Begin a copy of the current state, which contains the log up to `last`, for a client.
+    Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
+    /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
+    Restore { last: EntryId, data: SnapshotData },
+    /// Begin a snapshot of the current state.
+    BeginSnapshot(Box<SnapshotPlan>),
+    /// Make the commits of a state machine that stores its state itself durable.
+    Sync,
+}
+
+/// A query. Only the applier needs its type.
+pub(crate) type AnyQuery = Box<dyn Any + Send>;
+
+/// What the applier has done in one run.
+#[derive(Default)]
+pub(crate) struct ApplyReport {
+    /// The index of the last entry that the state machine contains, if it has changed.
+    pub(crate) applied: Option<LogIndex>,
+    /// The status of the state machine. It is set only together with `applied`.
+    pub(crate) status: MachineStatus,
+    /// Why the applier is halted, if it is.
+    pub(crate) failure: Option<Arc<Failure>>,
+    pub(crate) entries: u64,
+    pub(crate) batches: u64,
+    pub(crate) restored: u64,
+    /// The number of commands whose clients got a response.
+    pub(crate) responses: usize,
+    /// The number of queries and exports that were answered.
+    pub(crate) answers: usize,
+    pub(crate) snapshot_task: Option<SnapshotTask>,
+}
+
+/// The clients of the jobs that the applier has taken. They are shared, so that another thread can answer them if the state
+/// machine hangs.
+#[derive(Default)]
+pub(crate) struct Waiters {
+    /// In the order of the log, each with the index of its first command.
+    commands: VecDeque<(LogIndex, Waiter)>,
+    queries: VecDeque<(AnyQuery, Waiter)>,
+    /// The client of the query or the export that the state machine is working on.
+    current: Option<Waiter>,
+}
+
+/// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
+pub(crate) struct Applier<S: Machine> {
+    state_machine: S,
+    pub(super) waiters: Arc<Mutex<Waiters>>,
+    /// The entries for which there was no time yet.
+    backlog: VecDeque<Entries>,
+    /// Whether clients wait for any entry of the backlog.
+    is_awaited: bool,
+    /// The outcomes of the entries in the current batch for which clients may wait.
+    outcomes: Vec<(LogIndex, Outcome<S::Response>)>,
+    /// The index of the command that is being applied.
+    applying: Option<LogIndex>,
+    /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
+    contains: EntryId,
+    pub(super) activity: Arc<Activity>,
+    /// Whether entries were applied since the end of the last batch.
+    is_in_batch: bool,
+}
+
+/// An [`Applier`] with a state machine of any type.
+pub(crate) trait AnyApplier: Send {
+    /// Executes the backlog, and then the jobs that are in `queue` now. Entries of adjacent jobs form one batch. Entries and
+    /// queries get the time `slice` each.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It must not be
+    /// called again after that.
+    fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason>;
+
+    /// Returns whether there is work left for another run.
+    fn has_backlog(&self) -> bool;
+}
+
+impl<S: Machine> AnyApplier for Applier<S> {
+    fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
+        let end = catch_unwind(AssertUnwindSafe(|| self.run_slice(queue, slice)));
+        self.activity.end();
+        end.unwrap_or_else(|payload| match self.applying {
+            Some(index) => {
+                Err(StopReason::CommandPanicked { index, message: panic_message(&*payload).into() })
+            }
+            None => Err(StopReason::panicked(Part::StateMachine, &*payload)),
+        })
+    }
+
+    fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty() || !self.waiters.lock().queries.is_empty()
+    }
+}
+
+impl<S: Machine> Applier<S> {
+    /// `contains` is the last entry that the state machine has stored itself.
+    pub(crate) fn new(state_machine: S, contains: EntryId) -> Self {
+        let activity = Arc::<Activity>::default();
+        activity.on_applied(contains.index);
+        Self {
+            state_machine,
+            waiters: Arc::default(),
+            backlog: VecDeque::new(),
+            is_awaited: false,
+            outcomes: Vec::new(),
+            applying: None,
+            contains,
+            activity,
+            is_in_batch: false,
+        }
+    }
+
+    /// Returns the state machine in its current state.
+    pub(crate) const fn state_machine(&self) -> &S {
+        &self.state_machine
+    }
+
+    fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
+        let (mut report, is_first) =
+            (ApplyReport::default(), |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..)));
+        while let Some(ApplyJob::AnswerFirst(query, waiter)) =
+            queue.with_jobs(|jobs| jobs.remove(jobs.iter().position(is_first)?))
+        {
+            self.waiters.lock().queries.push_back((query, waiter));
+        }
+        // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
+        let mut due = queue.with_jobs(|jobs| jobs.len());
+        let mut for_queries = TimeSlice::new(slice);
+        self.answer(&mut for_queries, &mut report);
+        let mut for_entries = TimeSlice::new(slice);
+        self.apply(&mut for_entries, &mut report)?;
+        while due > 0
+            && !for_entries.is_over()
+            && let Some(job) = queue.with_jobs(VecDeque::pop_front)
+        {
+            due -= 1;
+            self.execute(job, &mut report)?;
+            self.answer(&mut for_queries, &mut report);
+            self.apply(&mut for_entries, &mut report)?;
+        }
+        self.end_batch(&mut report)?;
+        report.failure = self.state_machine.failure().cloned();
+        if report.applied.is_some() {
+            report.status = self.state_machine.status();
+        }
+        Ok(report)
+    }
+
+    /// Executes a job. Entries and queries only become the backlog.
+    fn execute(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
+        debug_assert!(self.backlog.is_empty(), "a job begins when the earlier entries are applied");
+        match job {
+            ApplyJob::Apply { entries, waiters } => {
+                self.is_awaited = !waiters.is_empty();
+                self.waiters.lock().commands.extend(waiters);
+                self.backlog.extend(entries);
+            }
+            ApplyJob::Answer(query, waiter) | ApplyJob::AnswerFirst(query, waiter) => {
+                self.waiters.lock().queries.push_back((query, waiter));
+                self.end_batch(report)?;
+            }
+            ApplyJob::Export { last, membership, waiter } => {
+                self.waiters.lock().current = Some(waiter);
+                self.begin(Call::Snapshot, report)?;
+                let outcome = match self.state_machine.failure().map(|failure| failure.index) {
+                    Some(index) => Outcome::refused(RefusalReason::StateMachineFailed { index }, None),
+                    None => Outcome::Applied(Export {
+                        last,
+                        membership: *membership,
+                        write: self.copy(last, true)?,
+                    }),
+                };
+                report.answers += 1;
+                drop(self.complete_current([outcome]));
+            }
+            ApplyJob::Restore { last, data } => {
+                self.begin(Call::Restore, report)?;
+                // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
+                if last >= self.contains {
+                    let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
+                    self.state_machine.restore(last, &mut *contents)?;
+                    self.contains = last;
+                    self.state_machine.sync()?;
+                    self.activity.on_applied(last.index);
+                    report.restored += 1;
+                }
+                report.applied = Some(last.index);
+            }
+            ApplyJob::BeginSnapshot(plan) => {
+                self.begin(Call::Snapshot, report)?;
+                let write = self.begin_snapshot(&plan)?;
+                report.snapshot_task = Some(SnapshotTask { plan: *plan, write });
+            }
+            ApplyJob::Sync => {
+                self.begin(Call::Sync, report)?;
+                self.state_machine.sync()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Prepares for a call that must see only whole batches.
+    fn begin(&mut self, call: Call, report: &mut ApplyReport) -> Result<(), StopReason> {
+        self.end_batch(report)?;
+        self.activity.begin(call);
+        Ok(())
+    }
+
+    fn complete_current<T: Send + 'static>(&self, outcomes: impl IntoIterator<Item = Outcome<T>>) -> WakeUp {
+        // Release the lock before the client gets its outcome, because a callback may take long.
+        let waiter = self.waiters.lock().current.take();
+        waiter.map_or(WakeUp::NOOP, |waiter| waiter.complete(outcomes))
+    }
+
+    /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
+    /// the log only needs a checkpoint marker.
+    fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
+        if self.state_machine.failure().is_some() {
+            // The driver did not know of the failure yet.
+            return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
+        }
+        if self.state_machine.is_durable() && plan.saver.is_some() {
+            self.state_machine.sync()?;
+            return Ok(checkpoint_marker());
+        }
+        self.copy(plan.last, false)
+    }
+
+    /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
+    /// itself, it syncs first, so that its files contain the whole state.
+    fn copy(&mut self, last: EntryId, is_backup: bool) -> Result<SnapshotWriter, StopReason> {
+        if last < self.contains {
+            // The log has lost entries, and has not received them again yet.
+            return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
+        }
+        self.state_machine.sync()?;
+        Ok(self.state_machine.snapshot(is_backup))
+    }
+
+    /// Applies entries of the backlog until the slice is over.
+    fn apply(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) -> Result<(), StopReason> {
+        if self.backlog.is_empty() {
+            return Ok(());
+        }
+        self.is_in_batch = true;
+        self.activity.begin(Call::Apply);
+        while !slice.is_over()
+            && let Some(entries) = self.backlog.pop_front()
+        {
+            for entry in &entries {
+                let outcome = if entry.id > self.contains {
+                    self.apply_entry(entry)?
+                } else {
+                    Outcome::Unknown(UnknownReason::PassedBySnapshot)
+                };
+                if self.is_awaited {
+                    self.outcomes.push((entry.id.index, outcome));
+                }
+                (report.applied, report.entries) = (Some(entry.id.index), report.entries + 1);
+                slice.end_call();
+                if slice.is_over() {
+                    if let Some(last) = entries.last_id().filter(|last| *last != entry.id) {
+                        self.backlog.push_front(entries.slice(entry.id.index.next(), last.index));
+                    }
+                    break;
+                }
+            }
+        }
+        self.applying = None;
+        Ok(())
+    }
+
+    /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply it after a restart.
+    fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
+        debug_assert!(self.applying < Some(entry.id.index), "entries are applied in the order of the log");
+        self.applying = Some(entry.id.index);
+        let response = self.state_machine.apply(entry)?;
+        let failed_at = self.state_machine.failure().map(|failure| failure.index);
+        if failed_at.is_none() {
+            self.contains = entry.id;
+            // This also shows that a long batch makes progress.
+            self.activity.on_applied(entry.id.index);
+        }
+        let index = failed_at.unwrap_or_default();
+        Ok(response.map_or(Outcome::Unknown(UnknownReason::StateMachineFailed { index }), Outcome::Applied))
+    }
+
+    /// Ends the batch, and then passes the responses to the clients.
+    fn end_batch(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
+        if !std::mem::take(&mut self.is_in_batch) {
+            return Ok(());
+        }
+        self.state_machine.end_batch()?;
+        report.batches += 1;
+        let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
+        // Release the lock before the clients get their outcomes, because a callback may take long.
+        let waiters = self.waiters.lock().take_commands(last);
+        let (mut outcomes, mut wakes) = (std::mem::take(&mut self.outcomes).into_iter(), Vec::new());
+        for (first, waiter) in waiters {
+            report.responses += waiter.count();
+            let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);
+            wakes.extend(Some(waiter.complete(own)).filter(WakeUp::is_due));
+        }
+        // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
+        // and does not compete with this thread for the processor after each one.
+        drop(wakes);
+        Ok(())
+    }
+
+    /// Answers the waiting queries until the slice is over.
+    fn answer(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) {
+        let mut wakes = Vec::new();
+        while !slice.is_over()
+            && let Some(query) = self.next_query()
+        {
+            debug_assert!(!self.is_in_batch, "queries see only whole batches");
+            self.activity.begin(Call::Query);
+            let answer = query.downcast().ok().map(|query| self.state_machine.query(*query));
+            report.answers += 1;
+            let wake = self.complete_current(answer.map(Outcome::Applied));
+            wakes.extend(Some(wake).filter(WakeUp::is_due));
+            slice.end_call();
+        }
+        // As with responses, fill all tickets before any thread is woken.
+        drop(wakes);
+    }
+
+    fn next_query(&self) -> Option<AnyQuery> {
+        let mut waiters = self.waiters.lock();
+        let (query, waiter) = waiters.queries.pop_front()?;
+        waiters.current = Some(waiter);
+        Some(query)
+    }
+}
+
+impl Waiters {
+    /// Takes the waiters of the commands up to `last`. If a batch goes on after that, its other commands stay.
+    fn take_commands(&mut self, last: LogIndex) -> Vec<(LogIndex, Waiter)> {
+        let count = self.commands.partition_point(|(first, _)| *first <= last);
+        let mut taken: Vec<_> = self.commands.drain(..count).collect();
+        if let Some((first, waiter)) = taken.last_mut() {
+            let applied = usize::try_from(last.next().0 - first.0).unwrap_or(usize::MAX);
+            if applied < waiter.count() {
+                let front = waiter.split_front(applied);
+                self.commands.push_front((last.next(), std::mem::replace(waiter, front)));
+            }
+        }
+        taken
+    }
+}
+
+/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of the process holds
+/// all file descriptors. A node that is only starting returns the error.
+pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if lacks_descriptor(&error) && matches!(THREAD_ROLE.get(), ThreadRole::Applier(_)) => {
+                crate::env::thread::sleep(Duration::from_millis(50));
+            }
+            result => return result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,219 @@
+//! Batches and their responses, and state machines that panic.
+
+use std::{
+    future::Future,
+    io::Read,
+    pin::Pin,
+    sync::{Arc, atomic::Ordering},
+    task::{Context, Wake},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use crossbeam_channel::unbounded;
+
+use super::*;
+use crate::{
+    Ticket,
+    consensus::Entry,
+    state_machine::{RestoreError, StateMachine, UnknownCommand},
+    tests::{Extended, many, one, queue_of},
+};
+
+const SLOW: Duration = Duration::from_millis(2);
+
+/// Counts commands. Panics at the command `panic`, and does not know the command `newer`.
+#[derive(Default)]
+struct Counter {
+    count: usize,
+}
+
+impl StateMachine for Counter {
+    type Response = usize;
+    type Query = ();
+    type Answer = usize;
+
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+        assert_ne!(&**command, b"panic", "it was told to");
+        if &**command == b"slow" {
+            std::thread::sleep(SLOW);
+        }
+        self.count += 1;
+        self.count
+    }
+
+    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<usize, UnknownCommand> {
+        if &**command == b"newer" {
+            return Err(UnknownCommand::new("it is of a newer version"));
+        }
+        Ok(StateMachine::apply(self, index, command))
+    }
+
+    fn query(&self, (): ()) -> usize {
+        self.count
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        Box::new(|_| Ok(()))
+    }
+
+    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        Err(RestoreError::new("of another version"))
+    }
+}
+
+fn client() -> (Waiter, Ticket<usize>) {
+    let (mut waiter, ticket) = one();
+    waiter.mark_in_doubt();
+    (waiter, ticket)
+}
+
+fn applier() -> Applier<Counter> {
+    Applier::new(Counter::default(), EntryId::ZERO)
+}
+
+/// Returns the job for entries with these commands, beginning at index `first`.
+fn apply(first: u64, commands: &[&'static str], waiters: Vec<(u64, Waiter)>) -> ApplyJob {
+    let ids = (first..).map(|index| EntryId::new(1, index));
+    let entries: Vec<_> = ids.zip(commands).map(|(id, command)| Entry::command(id, *command)).collect();
+    let waiters = waiters.into_iter().map(|(index, waiter)| (LogIndex(index), waiter)).collect();
+    ApplyJob::Apply { entries: vec![Entries::try_from(entries).unwrap()], waiters }
+}
+
+fn query() -> (ApplyJob, Ticket<usize>) {
+    let (waiter, ticket) = client();
+    (ApplyJob::Answer(Box::new(()), waiter), ticket)
+}
+
+#[test]
+fn each_client_gets_the_response_to_its_own_entry() {
+    let (first, mut to_first) = client();
+    let (second, mut to_second) = client();
+    let jobs = [apply(1, &["a", "b", "c"], vec![(2, first)]), apply(4, &["d", "e"], vec![(5, second)])];
+    let report = applier().run_all(jobs).unwrap();
+    assert_eq!(to_first.try_take(), Some(Outcome::Applied(2)));
+    assert_eq!(to_second.try_take(), Some(Outcome::Applied(5)));
+    assert_eq!((report.applied, report.entries, report.responses), (Some(LogIndex(5)), 5, 2));
+}
+
+#[test]
+fn a_client_gets_the_responses_to_all_commands_that_it_waits_for() {
+    let (together, mut to_together) = many::<usize>(4);
+    let mut together = together;
+    let (alone, mut to_alone) = client();
+    let clients = vec![(2, together.split_front(2)), (4, alone), (6, together.split_front(1))];
+    let mut applier = applier();
+    let report = applier.run_all([apply(1, &["a", "b", "c", "d", "e", "f"], clients)]).unwrap();
+    assert_eq!((report.responses, to_alone.try_take()), (4, Some(Outcome::Applied(4))));
+    assert_eq!(to_together.try_take(), None, "one of its commands is not applied yet");
+    applier.run_all([apply(7, &["g", "h"], vec![(7, together)])]).unwrap();
+    assert_eq!(to_together.try_take(), Some(Outcome::Applied(vec![2, 3, 6, 7])));
+}
+
+#[test]
+fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
+    let (together, mut to_together) = many::<usize>(2);
+    let ((alone, mut to_alone), (query, mut to_query)) = (client(), query());
+    let jobs = [apply(1, &["slow"; 4], vec![(1, together), (4, alone)]), query];
+    let (mut applier, jobs) = (applier(), queue_of(jobs));
+    for (index, responses) in [(1, 1), (2, 1), (3, 0), (4, 1)] {
+        let report = applier.run(&jobs, SLOW / 2).unwrap();
+        assert_eq!((report.applied, report.responses), (Some(LogIndex(index)), responses));
+    }
+    assert_eq!(to_together.try_take(), Some(Outcome::Applied(vec![1, 2])));
+    assert_eq!((to_alone.try_take(), to_query.try_take()), (Some(Outcome::Applied(4)), None));
+    applier.run(&jobs, SLOW / 2).unwrap();
+    assert!(to_query.try_take() == Some(Outcome::Applied(4)) && !applier.has_backlog());
+}
+
+#[test]
+fn jobs_that_nothing_stands_between_are_one_batch_that_ends_before_its_responses() {
+    let counter = Extended::<Counter>::default();
+    let batches = Arc::clone(&counter.batches);
+    let (told, ended) = unbounded();
+    let tell = |_| {
+        let (told, batches) = (told.clone(), Arc::clone(&batches));
+        let tell = move |_| told.send(batches.load(Ordering::Relaxed)).unwrap();
+        let (waiter, ticket) = client();
+        ticket.on_done(tell);
+        waiter
+    };
+    let jobs = [apply(1, &["a"], vec![(1, tell(1))]), apply(2, &["b"], vec![(2, tell(2))])];
+    let report = Applier::new(counter, EntryId::ZERO).run_all(jobs).unwrap();
+    assert_eq!((report.batches, ended.try_iter().collect::<Vec<_>>()), (1, vec![1, 1]));
+}
+
+#[test]
+fn a_query_knows_what_was_handed_out_before_it_and_nothing_later() {
+    let (before, mut to_before) = query();
+    let (between, mut to_between) = query();
+    let mut applier = applier();
+    let report = applier.run_all([before, apply(1, &["a", "b"], vec![]), between, apply(3, &["c"], vec![])]);
+    assert_eq!(report.map(|report| (report.answers, report.batches)).unwrap(), (2, 2));
+    assert_eq!(to_before.try_take(), Some(Outcome::Applied(0)));
+    assert_eq!(to_between.try_take(), Some(Outcome::Applied(2)));
+}
+
+#[test]
+fn i3_a_panic_leaves_nobody_waiting() {
+    let (clients, tickets): (Vec<_>, Vec<_>) = (1..=3).map(|_| client()).unzip();
+    let mut applier = applier();
+    let awaited = (1..=3).zip(clients).collect();
+    let (behind, to_behind) = query();
+    let reason = applier.run_all([apply(1, &["a", "panic", "b"], awaited), behind]).err().unwrap();
+    assert!(matches!(reason, StopReason::CommandPanicked { index: LogIndex(2), .. }), "{reason}");
+    assert_eq!(applier.state_machine().count, 1);
+    drop(applier);
+    for mut ticket in tickets.into_iter().chain([to_behind]) {
+        assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_not_understood_is_the_end() {
+    let mut applier = applier();
+    let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: SnapshotData::default() };
+    let reason = applier.run_all([restore]).err().unwrap();
+    assert!(matches!(reason, StopReason::Restore(_)), "{reason}");
+}
+
+/// Checks, when it is woken, whether the ticket of another client has its outcome.
+struct Neighbour {
+    ticket: Mutex<Ticket<usize>>,
+    found: Mutex<Option<Outcome<usize>>>,
+}
+
+impl Wake for Neighbour {
+    fn wake(self: Arc<Self>) {
+        *self.found.lock() = self.ticket.lock().try_take();
+    }
+}
+
+#[test]
+fn all_of_a_batch_are_told_before_the_first_one_is_woken() {
+    let (first, mut to_first) = client();
+    let (second, to_second) = client();
+    let neighbour = Arc::new(Neighbour { ticket: Mutex::new(to_second), found: Mutex::default() });
+    let waker = Arc::clone(&neighbour).into();
+    assert!(Pin::new(&mut to_first).poll(&mut Context::from_waker(&waker)).is_pending());
+    let jobs = [apply(1, &["a", "b"], vec![(1, first), (2, second)])];
+    applier().run_all(jobs).unwrap();
+    assert_eq!(neighbour.found.lock().take(), Some(Outcome::Applied(2)));
+    assert_eq!(to_first.try_take(), Some(Outcome::Applied(1)));
+}
+
+#[test]
+fn a_committed_command_that_is_not_known_ends_the_state_machine_before_it_differs() {
+    let (before, mut to_before) = client();
+    let (newer, mut to_newer) = client();
+    let mut applier = applier();
+    let jobs = [apply(1, &["a", "newer", "b"], vec![(1, before), (2, newer)])];
+    let Err(reason) = applier.run_all(jobs) else { panic!("it goes on") };
+    assert!(matches!(reason, StopReason::UnknownCommand { index: LogIndex(2), .. }), "{reason}");
+    assert!(reason.to_string().contains("update this server"), "{reason}");
+    assert_eq!(applier.state_machine().count, 1);
+    drop(applier);
+    for ticket in [&mut to_before, &mut to_newer] {
+        assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
+    }
+}

@@ -1,0 +1,208 @@
+//! The threads that call the state machines of a host. No main loop ever does, so a slow call costs no election.
+//!
+//! Tasks take turns, for one time slice each. Only about as many run at a time as there are processors, because more would
+//! take the processors from the main loops. A task that has run for longer than [`SLOW`], now or the last time, does not count
+//! for that limit. So it does not keep the other groups waiting.
+
+use std::{
+    collections::VecDeque,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use super::{
+    applier::{AnyApplier, Applier, ApplyJob, Waiters, machine::Machine},
+    event::Event,
+    internals::call,
+    job_queue::{JobQueue, Next},
+    shared::Shared,
+    thread_role::THREAD_ROLE,
+};
+use crate::{
+    env::{
+        Instant,
+        sync::{Condvar, Mutex, unlocked},
+        thread,
+    },
+    util::latch::LatchGuard,
+};
+
+/// The time slice for the entries of a task, and that for its queries.
+const SLICE: Duration = Duration::from_millis(10);
+/// A run that takes this long is in a call that is slow or hangs.
+const SLOW: Duration = Duration::from_millis(25);
+/// The number of tasks that may run at a time even with fewer processors, because some of them wait for a disk.
+const RUNNING_MIN: usize = 4;
+const THREADS_MAX: usize = 512;
+/// The time for which a thread waits for another task before it ends.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// The state machine of one node, and its jobs.
+pub(crate) struct ApplyTask {
+    pub(crate) queue: JobQueue<ApplyJob>,
+    waiters: Arc<Mutex<Waiters>>,
+    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the state again.
+    applier: Mutex<Option<(Box<dyn AnyApplier>, LatchGuard)>>,
+    node: Arc<Shared>,
+    /// Whether the last run was [slow](SLOW).
+    was_slow: AtomicBool,
+}
+
+/// Schedules tasks on the threads. When this is dropped, they end after the last task.
+pub(crate) struct ApplierPool(Arc<Pool>);
+
+struct Pool {
+    name: String,
+    running_max: usize,
+    state: Mutex<State>,
+    called: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: VecDeque<Arc<ApplyTask>>,
+    /// When each of the running tasks began, unless it is known to be slow.
+    running: Vec<Option<Instant>>,
+    threads: usize,
+    /// The number of idle threads that look at the waiting tasks again after [`SLOW`].
+    polling: usize,
+    /// Whether an idle thread was woken or started, and has not looked at the waiting tasks yet.
+    is_called: bool,
+    is_closed: bool,
+}
+
+impl ApplyTask {
+    pub(crate) fn new<S: Machine>(applier: Applier<S>, node: Arc<Shared>, alive: LatchGuard) -> Arc<Self> {
+        let waiters = Arc::clone(&applier.waiters);
+        let applier = Mutex::new(Some((Box::new(applier) as _, alive)));
+        Arc::new(Self { queue: JobQueue::new(), waiters, applier, node, was_slow: AtomicBool::new(false) })
+    }
+
+    /// Drops the jobs that have not begun and all later ones, and tells all clients that the node has stopped.
+    pub(crate) fn give_up(&self) {
+        let jobs = self.queue.abandon();
+        let waiters = std::mem::take(&mut *self.waiters.lock());
+        // Drop these after the locks are released, because this calls the clients' callbacks.
+        drop((jobs, waiters));
+    }
+
+    /// Runs the applier for one time slice, and reports to the loop. Returns whether there is more to do.
+    pub(crate) fn run(&self) -> bool {
+        let (mut applier, begin) = (self.applier.lock(), Instant::now());
+        match applier.as_mut().map(|(applier, _)| applier.run(&self.queue, SLICE)) {
+            Some(Ok(report)) => {
+                if report.batches > 0 {
+                    self.node.metrics.applies.record(begin.elapsed(), report.entries);
+                }
+                self.node.to_loop.send(Event::Applied(Box::new(report)));
+            }
+            Some(Err(reason)) => {
+                // The clients that are told next may ask for the reason.
+                self.node.record_stopped(reason.clone());
+                self.node.to_loop.send(Event::Stop(reason));
+                self.give_up();
+                call(drop, applier.take());
+            }
+            None => self.give_up(),
+        }
+        self.was_slow.store(begin.elapsed() >= SLOW, Ordering::Relaxed);
+        let next = self.queue.end_run(applier.as_ref().is_some_and(|(applier, _)| applier.has_backlog()));
+        if next == Next::End {
+            // If the state machine panics now, this thread must survive, because it serves other nodes too.
+            call(drop, applier.take());
+        }
+        next == Next::Again
+    }
+}
+
+impl ApplierPool {
+    /// Starts the first thread, which stays until the end. So no task depends on a thread that cannot be started.
+    pub(crate) fn start(name: String) -> io::Result<Self> {
+        let running_max = thread::available_parallelism().map_or(0, usize::from).max(RUNNING_MIN);
+        let pool = Arc::new(Pool { name, running_max, state: Mutex::default(), called: Condvar::new() });
+        pool.spawn(&mut pool.state.lock())?;
+        Ok(Self(pool))
+    }
+
+    pub(crate) fn schedule(&self, tasks: Vec<Arc<ApplyTask>>) {
+        if !tasks.is_empty() {
+            let mut state = self.0.state.lock();
+            state.waiting.extend(tasks);
+            self.0.call_thread(&mut state);
+        }
+    }
+}
+
+impl Drop for ApplierPool {
+    fn drop(&mut self) {
+        self.0.state.lock().is_closed = true;
+        self.0.called.notify_all();
+    }
+}
+
+impl Pool {
+    fn has_room(&self, state: &State) -> bool {
+        state.running.len() < self.running_max
+            || state.running.iter().flatten().filter(|begin| begin.elapsed() < SLOW).count()
+                < self.running_max
+    }
+
+    /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out to be slow.
+    fn call_thread(self: &Arc<Self>, state: &mut State) {
+        if state.waiting.is_empty() || state.is_called || (state.polling > 0 && !self.has_room(state)) {
+            return;
+        }
+        if state.threads > state.running.len() {
+            state.is_called = true;
+            self.called.notify_one();
+        } else if state.threads < THREADS_MAX {
+            // If no thread can be started, the tasks wait for the running ones.
+            state.is_called = self.spawn(state).is_ok();
+        }
+    }
+
+    fn spawn(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        let pool = Arc::clone(self);
+        thread::spawn(self.name.clone(), move || pool.work())?;
+        state.threads += 1;
+        Ok(())
+    }
+
+    fn work(self: &Arc<Self>) {
+        let (mut state, mut has_timed_out) = (self.state.lock(), false);
+        loop {
+            state.is_called = false;
+            while self.has_room(&state)
+                && let Some(task) = state.waiting.pop_front()
+            {
+                let begin = (!task.was_slow.load(Ordering::Relaxed)).then(Instant::now);
+                state.running.push(begin);
+                self.call_thread(&mut state);
+                let unfinished = unlocked(&mut state, || {
+                    THREAD_ROLE.set(task.node.activity.role());
+                    task.run().then_some(task)
+                });
+                state.waiting.extend(unfinished);
+                let own = state.running.iter().position(|other| *other == begin);
+                own.into_iter().for_each(|own| _ = state.running.swap_remove(own));
+                has_timed_out = false;
+            }
+            let is_spare = state.threads > 1;
+            if !state.waiting.is_empty() {
+                state.polling += 1;
+                self.called.wait_for(&mut state, SLOW);
+                state.polling -= 1;
+            } else if state.is_closed || (has_timed_out && is_spare) {
+                state.threads -= 1;
+                return;
+            } else {
+                has_timed_out =
+                    self.called.wait_for(&mut state, if is_spare { KEEP_ALIVE } else { Duration::MAX });
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! What all parts of a driver use: its options, its time, its counters, and its conditions.
+
+use slog::Logger;
+
+use super::contacts::Contacts;
+use crate::{
+    consensus::{Config, RawNode, StepError},
+    health::{Conditions, Kind, event, raise},
+    options::Options,
+    status::Counters,
+};
+
+/// The time without a leader, in election timeouts, after which a node warns. An election may need a second attempt.
+/// And when a cluster starts, the other nodes may still be starting.
+const ELECTION_TIMEOUTS: u64 = 10;
+
+pub(crate) struct Context {
+    pub(crate) options: Options,
+    pub(crate) election_ticks: u64,
+    pub(crate) heartbeat_ticks: u64,
+    pub(crate) counters: Counters,
+    pub(crate) conditions: Conditions,
+    /// The number of requests and messages that were dropped because of overload, as of the last tick.
+    rejected_count: u64,
+    /// The number of applied entries when a leader last lacked committed entries of this node.
+    diverged_at: Option<u64>,
+}
+
+impl Context {
+    pub(super) fn new(config: &Config, options: Options, conditions: Conditions) -> Self {
+        let (election_ticks, heartbeat_ticks) = (config.election_ticks.into(), config.heartbeat_ticks.into());
+        Self {
+            options,
+            election_ticks,
+            heartbeat_ticks,
+            counters: Counters::default(),
+            conditions,
+            rejected_count: 0,
+            diverged_at: None,
+        }
+    }
+
+    /// Returns the number of ticks so far, in which a driver measures all times.
+    pub(crate) const fn now(&self) -> u64 {
+        self.counters.ticks
+    }
+
+    /// Returns the number of ticks for which a request waits for a cluster that makes no progress.
+    pub(crate) fn request_timeout(&self) -> u64 {
+        self.options.request_timeout_ticks(self.election_ticks)
+    }
+
+    pub(crate) fn logger(&self) -> &Logger {
+        self.conditions.logger()
+    }
+
+    /// Raises and clears the conditions that are checked in each tick.
+    pub(super) fn check_conditions(&mut self, raw: &RawNode, contacts: &Contacts) {
+        self.check_leader(raw);
+        if self.diverged_at.take_if(|applied| *applied < self.counters.entries_applied).is_some() {
+            self.conditions.clear(Kind::LogDiverged);
+        }
+        // A server checks its named groups together, because thousands of them would miss the same member.
+        if !self.conditions.is_of_named_group() {
+            self.check_silent_members(raw, contacts);
+        }
+    }
+
+    /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and messages that
+    /// were dropped since the node was started because the queues were full.
+    pub(crate) fn check_overload(&mut self, rejected_count: u64) {
+        let rejected_count = rejected_count + self.counters.requests_refused;
+        if rejected_count > std::mem::replace(&mut self.rejected_count, rejected_count) {
+            event!(
+                self.conditions,
+                "overloaded",
+                "this node is overloaded, and has dropped {rejected_count} requests and messages: check whether the \
+                 state machine is slow or the machine busy, or have clients send less"
+            );
+        }
+    }
+
+    fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
+        let condition = |member| {
+            let message = format!(
+                "{member} does not answer: check that it is running, and that it and this node can reach each other"
+            );
+            (self.conditions.about(member), Kind::MemberSilent, message)
+        };
+        let silent: Vec<_> = contacts.silent_members(raw, self).into_iter().map(condition).collect();
+        self.conditions.replace(&[Kind::MemberSilent], &silent);
+    }
+
+    pub(super) fn check_leader(&self, raw: &RawNode) {
+        if raw.leader().is_some() {
+            self.conditions.clear(Kind::NoLeader);
+            return;
+        }
+        let ticks = u32::try_from(ELECTION_TIMEOUTS * self.election_ticks).unwrap_or(u32::MAX);
+        let message = if !raw.membership().contains(raw.id()) {
+            "this node is not a member of its cluster, and hears no leader: add it through another node, or stop it"
+        } else if self.counters.messages == 0 {
+            "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
+             that they have the right address of this one (if you use `TcpTransport` yourself, also that `attach` was \
+             called)"
+        } else {
+            "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
+             can reach each other"
+        };
+        let conditions = self.conditions.after(self.options.tick.saturating_mul(ticks));
+        raise!(conditions, Kind::NoLeader, "{message}"; "membership" => %raw.membership());
+    }
+
+    /// Counts a message that the core has refused, and warns about it.
+    pub(crate) fn on_wrong_message(&mut self, error: &StepError) {
+        self.counters.messages_rejected += 1;
+        if let StepError::CommittedDiffers { .. } = error {
+            self.diverged_at = Some(self.counters.entries_applied);
+            raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
+        } else if let StepError::FollowerDiffers { .. } = error {
+            event!(self.conditions, "follower_diverged", "a follower refuses the log: {error}");
+        } else {
+            event!(
+                self.conditions,
+                "invalid_message",
+                "ignored an invalid message: {error}; check that no two nodes have the same id or address";
+                "ignored" => self.counters.messages_rejected
+            );
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Changes of membership, from their proposal until their clients are told.
+//!
+//! A change is active as soon as its entry is given to the applier. It is reported as done when the state machine has
+//! applied that entry and the change is [settled](crate::consensus::RawNode::settled). From then on, any majority of the new voters
+//! can elect a leader.
+
+use slog::info;
+
+use super::context::Context;
+use crate::{
+    consensus::{
+        AppliedConfChange, ConfChange, ConfChangeError, EntryId, LogIndex, Membership, RawNode, Ready,
+        StateRole,
+    },
+    request::{
+        outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
+        ticket::Completion,
+    },
+};
+
+/// A request to change the membership.
+pub(crate) struct MembershipChange {
+    /// The membership from which the change was planned. It is refused if that is not the active one any more.
+    pub(crate) planned_from: Option<Membership>,
+    /// `None` only waits until the active membership is settled.
+    pub(crate) change: Option<ConfChange>,
+    pub(crate) completion: Completion<Membership>,
+}
+
+pub(crate) struct MembershipChanges {
+    /// Each client with the last tick in which it waits.
+    pending: Vec<(Stage, Completion<Membership>, u64)>,
+    /// The commit index that the node knew when it was started.
+    commit_at_start: LogIndex,
+}
+
+enum Stage {
+    /// The change is in the log.
+    InLog(EntryId),
+    /// The joint configuration of the change is active. The leader leaves it by itself.
+    Leaving,
+    /// The membership is active since the entry at `index`. The `Ready` with this number must be durable too, because a node
+    /// that was removed may be shut down as soon as the client has its response. If this node then forgot the change in a
+    /// crash, it would still count on the removed node.
+    Active { membership: Membership, index: LogIndex, ready: u64 },
+}
+
+impl MembershipChanges {
+    pub(super) const fn new(commit_at_start: LogIndex) -> Self {
+        Self { pending: Vec::new(), commit_at_start }
+    }
+
+    /// Proposes a change. `dispatched` is the last entry that the applier was given.
+    pub(crate) fn propose(
+        &mut self,
+        request: MembershipChange,
+        raw: &mut RawNode,
+        dispatched: LogIndex,
+        context: &Context,
+    ) {
+        let MembershipChange { planned_from, change, mut completion } = request;
+        let (leader, membership) = (raw.leader(), raw.membership().clone());
+        let stage = match change {
+            _ if raw.role() != StateRole::Leader => Err(ConfChangeError::NotLeader { leader }),
+            _ if planned_from.is_some_and(|planned_from| planned_from != membership) => {
+                let reason = RefusalReason::Membership(MembershipError::Outdated);
+                return completion.complete(Outcome::refused(reason, leader));
+            }
+            Some(change) => raw.propose_conf_change(&change).map(Stage::InLog),
+            None => Ok(Stage::after(membership, dispatched, 0)),
+        };
+        match stage {
+            Ok(stage) => {
+                completion.mark_in_doubt();
+                self.pending.push((stage, completion, context.now() + context.request_timeout()));
+            }
+            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_conf_change(error, leader))),
+        }
+    }
+
+    /// Handles the committed changes in `ready`, which the core has put in effect, and then a change of leadership.
+    pub(crate) fn on_ready(&mut self, ready: &Ready, raw: &RawNode, context: &Context) {
+        for AppliedConfChange { id, result, .. } in &ready.conf_changes {
+            let is_own = |stage: &Stage| matches!(stage, Stage::InLog(own) if own == id);
+            // After a restart, old changes are applied again. Do not log them again.
+            let is_new = id.index > self.commit_at_start;
+            match result {
+                Ok(membership) => {
+                    if is_new {
+                        info!(context.logger(), # "membership", "the members of the cluster are now {membership}");
+                    }
+                    for (stage, ..) in &mut self.pending {
+                        if is_own(stage) || matches!(stage, Stage::Leaving) {
+                            *stage = Stage::after(membership.clone(), id.index, ready.number);
+                        }
+                    }
+                }
+                Err(error) => {
+                    if is_new {
+                        info!(context.logger(), "refused a change of the membership: {error}"; "change" => %id);
+                    }
+                    let refusal = Outcome::refused(RefusalReason::ConfChange((*error).into()), raw.leader());
+                    self.end(|stage, _| is_own(stage).then(|| refusal.clone()));
+                }
+            }
+        }
+        // Only a leader has clients here, and a new leader does not know about them.
+        if ready.leadership.is_some_and(|leadership| leadership.role != StateRole::Leader) {
+            let lost = || Outcome::Unknown(UnknownReason::LeadershipLost);
+            self.end(|stage, _| (!matches!(stage, Stage::Active { .. })).then(lost));
+        }
+    }
+
+    /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is durable.
+    pub(crate) fn settle(&mut self, raw: &RawNode, applied: LogIndex, persisted: u64) {
+        self.end(|stage, _| match stage {
+            Stage::Active { membership, index, ready } if *index <= applied && *ready <= persisted => {
+                if *index <= raw.settled() {
+                    return Some(Outcome::Applied(membership.clone()));
+                }
+                // Only the leader learns whether a change is settled.
+                (raw.role() != StateRole::Leader).then_some(Outcome::Unknown(UnknownReason::LeadershipLost))
+            }
+            Stage::Active { .. } | Stage::InLog(_) | Stage::Leaving => None,
+        });
+    }
+
+    pub(super) fn on_tick(&mut self, now: u64) {
+        self.end(|_, deadline| (now > deadline).then_some(Outcome::Unknown(UnknownReason::Undecided)));
+    }
+
+    /// Tells each client for which `outcome` returns one, given its stage and its deadline.
+    fn end(&mut self, outcome: impl Fn(&Stage, u64) -> Option<Outcome<Membership>>) {
+        for (stage, completion, deadline) in std::mem::take(&mut self.pending) {
+            match outcome(&stage, deadline) {
+                Some(outcome) => completion.complete(outcome),
+                None => self.pending.push((stage, completion, deadline)),
+            }
+        }
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+}
+
+impl Stage {
+    fn after(membership: Membership, index: LogIndex, ready: u64) -> Self {
+        if membership.voters.is_joint() && membership.auto_leave {
+            Self::Leaving
+        } else {
+            Self::Active { membership, index, ready }
+        }
+    }
+}

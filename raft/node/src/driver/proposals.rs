@@ -1,0 +1,231 @@
+//! The commands of clients, from their arrival until the applier gets them.
+//!
+//! A batch of commands waits in a queue until it can be proposed. Usually that is at once, but it may have to wait for a
+//! leader, or for the end of a **pause**. A pause holds new commands back for a moment, so that a backup can copy all groups
+//! at the same point in time. It ends by itself, and safety never depends on it.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+
+use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::PendingProposals};
+use crate::{
+    applier::machine::Check,
+    consensus::{
+        Entries, EntryId, EntryKind, Envelope, ForwardId, LogIndex, Message, ProposeError, Proposed, RawNode,
+        StateRole, Term,
+    },
+    health::event,
+    request::{
+        batch::Waiter,
+        outcome::{Outcome, Refusal, RefusalReason},
+        ticket::Completion,
+    },
+};
+
+/// One or more commands that a client has proposed together.
+pub(crate) struct Proposal {
+    pub(crate) commands: Vec<Bytes>,
+    /// The term that this node must lead: see [`Handle::propose_in_term`](crate::Handle::propose_in_term).
+    pub(crate) term: Option<Term>,
+    pub(crate) waiter: Waiter,
+}
+
+pub(crate) struct Proposals {
+    /// Oldest first, each with the last tick in which it waits for a leader.
+    pub(super) queue: VecDeque<(Proposal, u64)>,
+    /// The number of commands in the queue.
+    queued: usize,
+    /// The clients whose commands were proposed, and are not committed yet.
+    pub(crate) pending: PendingProposals,
+    /// The number of commands whose clients the applier has.
+    pub(super) dispatched: usize,
+    pause: Option<Pause>,
+    pub(crate) budget: MemoryBudget,
+    pub(crate) check: Check,
+    /// The number of forwarded commands that the state machine did not know.
+    unknown: u64,
+}
+
+struct Pause {
+    /// The last tick of the pause.
+    until: u64,
+    /// Gets the commit index when the earlier commands are decided, or after the tick `report_by`.
+    client: Option<Completion<LogIndex>>,
+    report_by: u64,
+}
+
+impl Proposals {
+    /// `committed` is the last entry that the state machine contains at the start.
+    pub(super) fn new(committed: EntryId, check: Check) -> Self {
+        let (pending, budget) = (PendingProposals::new(committed), MemoryBudget::of(usize::MAX));
+        Self {
+            queue: VecDeque::new(),
+            queued: 0,
+            pending,
+            dispatched: 0,
+            pause: None,
+            budget,
+            check,
+            unknown: 0,
+        }
+    }
+
+    /// Returns how many commands wait for their outcome.
+    pub(crate) fn len(&self) -> usize {
+        self.queued + self.pending.len() + self.dispatched
+    }
+
+    /// Adds a proposal to the queue, unless too many commands wait already.
+    pub(crate) fn admit(&mut self, proposal: Proposal, raw: &RawNode, context: &mut Context) {
+        if self.len() >= context.options.max_pending_requests {
+            return refuse_as_busy(proposal, raw, context);
+        }
+        self.queued += proposal.commands.len();
+        self.queue.push_back((proposal, context.now() + context.options.leader_timeout_ticks()));
+    }
+
+    /// Returns whether the first proposal in the queue need not wait any longer.
+    pub(super) fn has_next(&self, raw: &RawNode, context: &Context) -> bool {
+        let Some((proposal, deadline)) = self.queue.front() else { return false };
+        let may_wait = proposal.term.is_none() && context.now() < *deadline;
+        self.pause.is_none() && (raw.leader().is_some() || !may_wait)
+    }
+
+    /// Takes the next commands to propose. The caller must pass the result to [`on_proposed`](Self::on_proposed).
+    pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Proposal> {
+        while self.has_next(raw, context) {
+            let (proposal, _) = self.queue.pop_front()?;
+            self.queued -= proposal.commands.len();
+            let leads = |term: &Term| raw.role() == StateRole::Leader && raw.hard_state().term == *term;
+            if let Some(term) = proposal.term.filter(|term| !leads(term)) {
+                proposal.waiter.fail(Outcome::refused(RefusalReason::TermNotLed { term }, raw.leader()));
+            } else if self.budget.has_room(raw.uncommitted_bytes()) {
+                return Some(proposal);
+            } else {
+                refuse_as_busy(proposal, raw, context);
+            }
+        }
+        self.budget.settle(raw.uncommitted_bytes());
+        None
+    }
+
+    /// Has the client wait for the entries of its commands, or tells it why they were refused.
+    pub(crate) fn on_proposed(
+        &mut self,
+        proposed: Result<Option<Proposed>, ProposeError>,
+        mut waiter: Waiter,
+        raw: &RawNode,
+        now: u64,
+    ) {
+        waiter.mark_in_doubt();
+        match proposed {
+            Ok(Some(Proposed::Appended(first))) => self.pending.wait_for_entries(first, waiter, now),
+            Ok(Some(Proposed::Forwarded(first))) => {
+                self.pending.wait_for_forwards(first, raw.hard_state().term, waiter);
+            }
+            Ok(None) => debug_assert!(false, "a proposal has at least one command"),
+            Err(error) => waiter.fail(Outcome::NotAccepted(Refusal::of_proposal(error, raw.leader()))),
+        }
+    }
+
+    /// Takes the clients that wait for these committed entries, each with the index of its first command.
+    pub(crate) fn on_committed(
+        &mut self,
+        entries: &[Entries],
+        raw: &RawNode,
+        now: u64,
+    ) -> Vec<(LogIndex, Waiter)> {
+        let mut waiters = Vec::new();
+        for run in entries {
+            self.pending.on_committed(run, raw.leader(), now, |own, waiter| {
+                // Only commands have responses. If a client waits for another kind of entry, a peer has sent wrong
+                // information. The client then gets an unknown outcome.
+                if own.iter().all(|entry| entry.kind() == EntryKind::Normal) {
+                    self.dispatched += own.len();
+                    waiters.extend(own.first().map(|first| (first.id.index, waiter)));
+                }
+            });
+        }
+        waiters
+    }
+
+    pub(super) fn on_tick(&mut self, context: &Context) {
+        self.pending.on_tick(context.now(), context.request_timeout());
+    }
+
+    /// Holds new commands back for `time`, and ends an earlier pause. Tells `client` the commit index as soon as the
+    /// earlier commands of this node are decided, but after half of that time at the latest.
+    pub(crate) fn pause(
+        &mut self,
+        time: Duration,
+        client: Completion<LogIndex>,
+        raw: &RawNode,
+        context: &Context,
+    ) {
+        let ticks = u64::try_from(time.as_nanos().div_ceil(context.options.tick.as_nanos())).unwrap_or(0);
+        let (until, report_by) = (context.now() + ticks, context.now() + ticks / 2);
+        self.pause = Some(Pause { until, client: Some(client), report_by });
+        self.check_pause(raw, context.now());
+        self.pause.take_if(|_| ticks == 0);
+    }
+
+    /// Answers the client of the pause if that is due, and ends the pause when its time is over.
+    pub(crate) fn check_pause(&mut self, raw: &RawNode, now: u64) {
+        let Some(pause) = &mut self.pause else { return };
+        let commit = raw.hard_state().commit;
+        // A leader also has entries for which no client waits here.
+        let is_drained = || {
+            self.pending.len() == 0 && (raw.role() != StateRole::Leader || raw.status().last_index == commit)
+        };
+        if let Some(client) = pause.client.take_if(|_| now > pause.report_by || is_drained()) {
+            client.complete(Outcome::Applied(commit));
+        }
+        self.pause.take_if(|pause| now > pause.until);
+    }
+
+    pub(super) const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    /// Removes forwarded commands that the state machine [does not know](crate::StateMachine::check) from a message, so
+    /// that they never get into the log. Returns the refusal for the follower.
+    pub(crate) fn remove_unknown(
+        &mut self,
+        envelope: &mut Envelope,
+        raw: &RawNode,
+        context: &Context,
+    ) -> Option<Envelope> {
+        let Message::Propose { proposals } = &mut envelope.message else { return None };
+        let (from, mut sequences) = (envelope.from, Vec::new());
+        proposals.retain(|proposal| {
+            if proposal.kind != EntryKind::Normal {
+                return true;
+            }
+            let Err(error) = (self.check)(&proposal.data) else { return true };
+            self.unknown += 1;
+            event!(
+                context.conditions,
+                "command_unknown",
+                "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer version";
+                "refused" => self.unknown
+            );
+            let id = ForwardId::from_context(&proposal.context).filter(|id| id.origin == from);
+            sequences.extend(id.map(|id| id.sequence));
+            false
+        });
+        // Only the leader of that term may answer. Another node may have led that term before it was restarted with
+        // this version, and may have accepted another copy of the same command. Then a refusal would be wrong.
+        let term = raw.hard_state().term;
+        let is_leader = raw.role() == StateRole::Leader && envelope.term == term;
+        (is_leader && !sequences.is_empty()).then(|| {
+            let message = Message::ProposeRefused { sequences, is_storage_full: false };
+            Envelope { from: raw.id(), to: from, term, message }
+        })
+    }
+}
+
+fn refuse_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {
+    context.counters.requests_refused += 1;
+    proposal.waiter.fail(Outcome::refused(RefusalReason::Busy, raw.leader()));
+}

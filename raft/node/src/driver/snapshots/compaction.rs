@@ -1,0 +1,402 @@
+//! Log compaction: decides when the next snapshot is due, and how much of the log must stay.
+//!
+//! A follower that receives a snapshot also needs the entries after it. If the snapshot is large and the link is slow,
+//! the leader makes newer snapshots meanwhile. If it compacted the log completely each time, the follower could never
+//! continue after the snapshot that it gets. So the leader keeps the entries that its followers still need, up to a
+//! limit: see [`Options::catch_up_log_bytes`].
+
+use std::collections::VecDeque;
+
+use rand::{Rng as _, SeedableRng as _};
+use rand_pcg::Pcg64;
+
+use crate::{
+    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot},
+    options::Options,
+    writer::WriteJob,
+};
+
+/// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
+const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
+
+/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each retry.
+const RETRY_TIMEOUTS: u64 = 10;
+
+/// Decides when the next snapshot of the state machine is due. Only one is made at a time.
+pub(crate) struct Compaction {
+    after_bytes: u64,
+    /// Random numbers, so that the nodes make their snapshots at different times: see
+    /// [`draw_due_after`](Self::draw_due_after).
+    rng: Pcg64,
+    /// The size of the entries, in bytes, that must be applied before the next snapshot is due.
+    due_after: u64,
+    /// The size of all entries that the applier was given since the start, in bytes.
+    dispatched_bytes: u64,
+    /// The indexes up to which the log may be compacted: the end of each snapshot that was begun, oldest first. There
+    /// is always at least one.
+    cuts: VecDeque<CompactionPoint>,
+    /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
+    snapshot_index: LogIndex,
+    is_in_progress: bool,
+    /// Whether the next snapshot is due even if the log has not grown enough.
+    is_urgent: bool,
+    /// How often in a row a retry was planned.
+    failures: u32,
+    /// The number of ticks until a snapshot that has failed is tried again.
+    retry_in: Option<u64>,
+    /// The entries up to here must leave the log, because no node may apply them again.
+    pub(super) discarded: LogIndex,
+}
+
+/// An index up to which the log may be compacted.
+struct CompactionPoint {
+    /// The last entry that may be deleted.
+    index: LogIndex,
+    /// The value of [`Compaction::dispatched_bytes`] at this entry.
+    dispatched_bytes: u64,
+}
+
+impl Compaction {
+    /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot, and
+    /// `applied` the last entry that the state machine contains.
+    pub(crate) fn new(after_bytes: usize, seed: u64, snapshot_index: LogIndex, applied: LogIndex) -> Self {
+        let mut compaction = Self {
+            after_bytes: after_bytes as u64,
+            rng: Pcg64::seed_from_u64(seed),
+            due_after: 0,
+            dispatched_bytes: 0,
+            cuts: VecDeque::from([CompactionPoint { index: applied, dispatched_bytes: 0 }]),
+            snapshot_index,
+            is_in_progress: false,
+            is_urgent: false,
+            failures: 0,
+            retry_in: None,
+            discarded: LogIndex::ZERO,
+        };
+        compaction.draw_due_after(compaction.after_bytes);
+        compaction
+    }
+
+    /// Draws when the next snapshot is due, at random between three and five quarters of `after_bytes`. All nodes apply
+    /// the same entries. With the same limit, they would all make their snapshots at the same time, and clients would
+    /// notice the load.
+    fn draw_due_after(&mut self, after_bytes: u64) {
+        let quarter = after_bytes / 4;
+        let least = after_bytes - quarter;
+        self.due_after = least.saturating_add(self.rng.random_range(0..=2 * quarter));
+    }
+
+    /// Postpones the next snapshot if the latest one is large: see [`Options::compact_after_bytes`].
+    pub(crate) fn on_snapshot_size(&mut self, bytes: u64, expansion_factor: u32) {
+        let after_bytes = bytes.saturating_mul(expansion_factor.into());
+        if bytes > SMALL_SNAPSHOT_BYTES && after_bytes > self.after_bytes {
+            self.draw_due_after(after_bytes);
+        }
+    }
+
+    /// Adds the size of entries that the applier was given.
+    pub(crate) fn on_dispatched(&mut self, bytes: usize) {
+        self.dispatched_bytes += bytes as u64;
+    }
+
+    /// Returns the size of the entries since `cut`.
+    fn bytes_since(&self, cut: &CompactionPoint) -> u64 {
+        self.dispatched_bytes - cut.dispatched_bytes
+    }
+
+    /// Handles a snapshot from the leader, which replaces the log up to `last`.
+    pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
+        (self.snapshot_index, self.failures, self.retry_in) = (last, 0, None);
+        self.cuts.clear();
+        self.cuts.push_back(CompactionPoint { index: last, dispatched_bytes: self.dispatched_bytes });
+    }
+
+    /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that the
+    /// applier was given.
+    pub(crate) fn awaits_restore(&self, dispatched: LogIndex) -> bool {
+        self.snapshot_index > dispatched
+    }
+
+    /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must begin it.
+    pub(crate) fn take_due(&mut self, dispatched: LogIndex) -> bool {
+        let bytes = self.cuts.back().map_or(0, |cut| self.bytes_since(cut));
+        let has_grown = bytes > self.due_after || self.is_urgent;
+        let is_due = !self.is_in_progress && has_grown && dispatched > self.snapshot_index;
+        if is_due {
+            (self.is_in_progress, self.is_urgent) = (true, false);
+            debug_assert!(
+                self.cuts.back().is_none_or(|cut| cut.index <= dispatched),
+                "cuts are ordered by their indexes"
+            );
+            self.cuts
+                .push_back(CompactionPoint { index: dispatched, dispatched_bytes: self.dispatched_bytes });
+            self.draw_due_after(self.after_bytes);
+        }
+        is_due
+    }
+
+    /// Makes the next snapshot due at once.
+    pub(crate) fn hurry(&mut self) {
+        // The largest possible `after_bytes` means that the node never makes snapshots.
+        self.is_urgent = self.after_bytes < usize::MAX as u64;
+    }
+
+    /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
+    /// whether the stored snapshot contains them. If not, and this `is_first`, the snapshot is due at once, even if the node makes
+    /// none otherwise.
+    pub(crate) fn discard_through(&mut self, last: LogIndex, is_first: bool) -> bool {
+        self.discarded = self.discarded.max(last);
+        self.is_urgent |= is_first && self.snapshot_index < last;
+        self.snapshot_index >= last
+    }
+
+    /// Returns how many entries stay in the log before a snapshot of `bytes` that ends at `last`: at least
+    /// [`Options::keep_entries`], and those that the followers still need, within the limits. Also returns a follower
+    /// that receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
+    pub(crate) fn entries_to_keep(
+        &mut self,
+        last: LogIndex,
+        bytes: u64,
+        followers: &[(NodeId, Progress)],
+        options: &Options,
+    ) -> (u64, Option<NodeId>) {
+        // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots that were sent.
+        let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
+        let largest = sent.map(|sent| sent.data.size()).fold(bytes, u64::max);
+        // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
+        // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
+        // of 2 leaves time to install it.
+        let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
+        let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
+        while self.cuts.len() > 1 && self.bytes_since(&self.cuts[0]) > max_bytes {
+            self.cuts.pop_front();
+        }
+        let usual = LogIndex(last.0.saturating_sub(options.keep_entries));
+        // The last entry that is deleted.
+        let mut base = usual;
+        let mut outrun = None;
+        for (node, progress) in followers.iter().filter(|(_, progress)| progress.covered() < usual) {
+            match self.cuts.iter().rev().find(|cut| cut.index <= progress.covered()) {
+                Some(cut) => base = base.min(cut.index),
+                None if progress.snapshot.is_some() => outrun = Some(*node),
+                None => {}
+            }
+        }
+        base = base.max(self.discarded.min(last));
+        while self.cuts.len() > 1 && self.cuts[0].index < base {
+            self.cuts.pop_front();
+        }
+        (last.0 - base.0, outrun)
+    }
+
+    /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching up with
+    /// these, the storage must not delete them later to save room. Otherwise the follower would need another snapshot,
+    /// and the same could happen again during each transfer.
+    pub(crate) fn job(
+        &self,
+        snapshot: Snapshot,
+        keep: u64,
+        followers: &[(NodeId, Progress)],
+        options: &Options,
+    ) -> WriteJob {
+        let base = LogIndex(snapshot.last.index.0.saturating_sub(keep));
+        let is_catching_up = |(_, progress): &(NodeId, Progress)| {
+            // It has not even reached the previous snapshot. A follower that is only a moment behind does not count.
+            let is_far_behind =
+                matches!(progress.state, ProgressState::Replicate) && progress.matched < self.snapshot_index;
+            progress.covered() >= base && (progress.snapshot.is_some() || is_far_behind)
+        };
+        let retention_bytes =
+            if followers.iter().any(is_catching_up) { options.catch_up_log_bytes } else { 0 };
+        WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
+    }
+
+    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in progress.
+    pub(crate) fn reserve(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_in_progress, true)
+    }
+
+    /// Returns whether a snapshot is being made or installed.
+    pub(crate) const fn is_in_progress(&self) -> bool {
+        self.is_in_progress
+    }
+
+    /// Records that the current snapshot has finished or failed.
+    pub(crate) fn on_ended(&mut self) {
+        debug_assert!(self.is_in_progress, "only a snapshot that has begun can end");
+        self.is_in_progress = false;
+    }
+
+    /// Records that the current snapshot has failed. It is tried again even if the log does not grow.
+    pub(crate) fn on_failed(&mut self, election_ticks: u64) {
+        self.on_ended();
+        // While the log grows fast, many snapshots may fail within a moment. That does not postpone the retry.
+        if self.retry_in.is_none() {
+            self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
+            self.failures += 1;
+        }
+    }
+
+    /// Returns whether no snapshot is in progress, or is still to be tried again. Unless the state machine `has_failed`,
+    /// none may be due because entries must leave the log either.
+    pub(crate) fn is_idle(&self, has_failed: bool) -> bool {
+        let is_due = self.is_urgent && self.discarded > self.snapshot_index && !has_failed;
+        !is_due && self.retry_in.is_none() && !self.is_in_progress
+    }
+
+    pub(crate) fn on_tick(&mut self) {
+        self.retry_in = self.retry_in.map(|ticks| ticks.saturating_sub(1));
+        self.is_urgent |= self.retry_in.take_if(|ticks| *ticks == 0).is_some();
+    }
+
+    /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have
+    /// replaced that meanwhile.
+    pub(crate) fn is_news(&self, last: LogIndex) -> bool {
+        last > self.snapshot_index
+    }
+
+    /// Records that the storage has installed this node's own snapshot at `last`.
+    pub(crate) fn on_installed(&mut self, last: LogIndex) {
+        self.on_ended();
+        // A newer snapshot from the leader may have arrived while the writer installed this one.
+        self.snapshot_index = self.snapshot_index.max(last);
+        (self.failures, self.retry_in) = (0, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::{Config, MemStorage, Membership, RawNode, StorageWriter, discard_logger};
+
+    fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
+        Compaction::new(after_bytes, 1, kept, kept)
+    }
+
+    #[test]
+    fn many_failures_within_a_moment_do_not_postpone_the_retry() {
+        let mut compaction = compaction(0, LogIndex(0));
+        for index in 1..=8 {
+            compaction.on_dispatched(1);
+            assert!(compaction.take_due(LogIndex(index)));
+            compaction.on_failed(1);
+        }
+        (0..RETRY_TIMEOUTS).for_each(|_| compaction.on_tick());
+        assert!(compaction.take_due(LogIndex(8)));
+    }
+
+    #[test]
+    fn a_snapshot_is_due_after_so_many_bytes_and_one_at_a_time() {
+        let mut compaction = compaction(100, LogIndex(5));
+        compaction.on_dispatched(75);
+        assert!(!compaction.take_due(LogIndex(9)));
+        compaction.on_dispatched(51);
+        assert!(!compaction.take_due(LogIndex(5)), "the one in storage contains as much");
+        assert!(compaction.take_due(LogIndex(9)));
+        compaction.on_dispatched(500);
+        assert!(!compaction.take_due(LogIndex(12)));
+        compaction.on_ended();
+        assert!(compaction.take_due(LogIndex(12)));
+    }
+
+    #[test]
+    fn a_large_snapshot_postpones_the_next_one() {
+        let mebibytes_until_due = |snapshot_bytes, factor| {
+            let mut compaction = compaction(1_000, LogIndex::ZERO);
+            compaction.on_snapshot_size(snapshot_bytes, factor);
+            (1..).find(|_| {
+                compaction.on_dispatched(1 << 20);
+                compaction.take_due(LogIndex(1))
+            })
+        };
+        assert!((Some(300)..=Some(501)).contains(&mebibytes_until_due(100 << 20, 4)));
+        assert_eq!(mebibytes_until_due(100 << 20, 0), Some(1));
+        assert_eq!(mebibytes_until_due(SMALL_SNAPSHOT_BYTES, 4), Some(1));
+    }
+
+    #[test]
+    fn nodes_that_apply_the_same_make_their_snapshots_at_different_moments() {
+        let moments = |seed| {
+            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO);
+            let mut is_due = |index: &u64| {
+                compaction.on_dispatched(100);
+                let is_due = compaction.take_due(LogIndex(*index));
+                if is_due {
+                    compaction.on_ended();
+                }
+                is_due
+            };
+            (1..=100_000).filter(&mut is_due).collect::<Vec<u64>>()
+        };
+        let [one, two, three] = [1, 2, 3].map(moments);
+        assert!((7..=13).contains(&one.len()), "{} snapshots of ten times the limit", one.len());
+        let all: std::collections::BTreeSet<_> = one.iter().chain(&two).chain(&three).collect();
+        assert_eq!(all.len(), one.len() + two.len() + three.len(), "{one:?} {two:?} {three:?}");
+        assert_eq!(moments(1), one, "the seed decides");
+    }
+
+    #[test]
+    fn a_snapshot_from_the_leader_overtakes_the_one_under_way() {
+        let mut compaction = compaction(0, LogIndex(0));
+        compaction.on_dispatched(1);
+        assert!(compaction.take_due(LogIndex(3)));
+        compaction.on_snapshot_from_leader(LogIndex(8));
+        assert!(!compaction.is_news(LogIndex(3)));
+        compaction.on_installed(LogIndex(3));
+        assert!(compaction.awaits_restore(LogIndex(5)), "the older snapshot was already being installed");
+    }
+
+    /// Creates snapshots that end at 10, 20, … 100, with 100 bytes between each two.
+    fn with_cuts() -> Compaction {
+        let mut compaction = compaction(0, LogIndex(0));
+        for index in 1..=10 {
+            compaction.on_dispatched(100);
+            assert!(compaction.take_due(LogIndex(10 * index)));
+            compaction.on_ended();
+        }
+        compaction
+    }
+
+    /// Returns a follower that has everything up to `matched`.
+    fn follower(matched: u64) -> (NodeId, Progress) {
+        // Only a leader can create a `Progress`.
+        let membership = Membership { learners: vec![NodeId(2)], ..Membership::of_voters([NodeId(1)]) };
+        let mut storage = MemStorage::with_membership(membership);
+        let mut leader = RawNode::new(Config::new(NodeId(1), 1), storage.clone(), discard_logger()).unwrap();
+        leader.campaign().unwrap();
+        let ready = leader.ready().unwrap();
+        storage.write(&ready).unwrap();
+        leader.advance(ready);
+        let (_, mut progress) = leader.status().progress.pop().unwrap();
+        (progress.matched, progress.next) = (LogIndex(matched), LogIndex(matched + 1));
+        (NodeId(2), progress)
+    }
+
+    /// Returns how many entries stay in the log before a snapshot of 1,000 bytes that ends at 100.
+    fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64) -> u64 {
+        let followers: Vec<_> = matched.iter().map(|index| follower(*index)).collect();
+        let options = Options { keep_entries: 5, catch_up_log_bytes, ..Options::default() };
+        with_cuts().entries_to_keep(LogIndex(100), 1000, &followers, &options).0
+    }
+
+    #[test]
+    fn the_log_keeps_what_followers_lack_up_to_a_limit() {
+        assert_eq!(entries_to_keep(&[], 1000), 5);
+        assert_eq!(entries_to_keep(&[100, 97], 1000), 5, "that much is kept in any case");
+        assert_eq!(entries_to_keep(&[100, 57], 1000), 50, "it is cut where a snapshot ended");
+        assert_eq!(entries_to_keep(&[57, 31], 1000), 70);
+        assert_eq!(entries_to_keep(&[57, 31], 600), 50, "who lacks more than the limit is sent a snapshot");
+        assert_eq!(entries_to_keep(&[31], 600), 5);
+        assert_eq!(entries_to_keep(&[31], 0), 5);
+    }
+
+    #[test]
+    fn the_log_keeps_no_more_than_a_new_snapshot_is_worth() {
+        let mut compaction = with_cuts();
+        compaction.on_dispatched(1500);
+        let follower = [follower(80)];
+        let options = Options { keep_entries: 0, ..Options::default() };
+        assert_eq!(compaction.entries_to_keep(LogIndex(100), 900, &follower, &options), (20, None));
+        assert_eq!(compaction.entries_to_keep(LogIndex(100), 800, &follower, &options), (0, None));
+    }
+}

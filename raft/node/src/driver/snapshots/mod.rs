@@ -1,0 +1,242 @@
+//! Decides when snapshots are made, and what happens with them.
+//!
+//! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it. Only one is
+//! made at a time.
+
+mod cancellation;
+pub(crate) mod compaction;
+pub(crate) mod streaming;
+
+use std::{
+    fmt, io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use slog::debug;
+
+use self::{
+    cancellation::cancellable,
+    compaction::Compaction,
+    streaming::{StreamedSnapshots, streamed},
+};
+use super::{context::Context, dispatch::Dispatch, writes::Writes};
+use crate::{
+    applier::{ApplyJob, ApplyReport},
+    consensus::{
+        EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, SnapshotWriter, StorageError,
+    },
+    env::sync::Mutex,
+    error::panic_message,
+    health::{Kind, event, raise},
+};
+
+pub(crate) struct Snapshots {
+    pub(crate) compaction: Compaction,
+    pub(super) saver: SharedSaver,
+    pub(super) copies: StreamedSnapshots,
+    /// The snapshot that another thread must write next.
+    pub(crate) task: Option<Box<SnapshotTask>>,
+}
+
+/// A copy of a node's state at one entry of the log, from [`Handle::export`](crate::Handle::export).
+pub struct Export {
+    /// The last entry that the state contains.
+    pub last: EntryId,
+    /// The membership of the cluster as of that entry.
+    pub membership: Membership,
+    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take
+    /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
+    /// dropped.
+    pub write: SnapshotWriter,
+}
+
+impl Export {
+    /// Returns the state in a stored snapshot.
+    #[doc(hidden)]
+    pub fn of(Snapshot { last, membership, data }: Snapshot) -> Self {
+        Self {
+            last,
+            membership,
+            write: Box::new(move |output| io::copy(&mut data.open()?, output).map(drop)),
+        }
+    }
+}
+
+impl fmt::Debug for Export {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { last, membership, .. } = self;
+        f.debug_struct("Export").field("last", last).field("membership", membership).finish_non_exhaustive()
+    }
+}
+
+/// Saves snapshots. Only one task uses it at a time.
+pub(super) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
+
+/// The contents of a planned snapshot, and its purpose.
+pub(crate) struct SnapshotPlan {
+    pub(crate) last: EntryId,
+    pub(super) membership: Membership,
+    /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`copies`](streaming).
+    pub(crate) saver: Option<SharedSaver>,
+}
+
+/// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
+pub(crate) struct SnapshotTask {
+    pub(crate) plan: SnapshotPlan,
+    pub(crate) write: SnapshotWriter,
+}
+
+/// The result of a [`SnapshotTask`].
+pub(crate) struct SnapshotMade {
+    pub(crate) result: Result<Snapshot, String>,
+    /// Whether the snapshot was not saved, but is to be sent to a follower.
+    pub(crate) is_copy: bool,
+}
+
+impl SnapshotTask {
+    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. A panic is returned
+    /// as an error in the result. Setting `is_cancelled` makes it fail soon.
+    #[must_use]
+    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> SnapshotMade {
+        let Self { plan: SnapshotPlan { last, membership, saver }, write } = self;
+        let (write, is_copy) = (cancellable(write, is_cancelled), saver.is_none());
+        let make = || match saver {
+            Some(saver) => saver.lock().save(last, membership, write).map_err(|error| {
+                // The node need not stop, as the text of this error says. The state machine may have caused it too.
+                if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() }
+            }),
+            None => streamed(write)
+                .map(|data| Snapshot { last, membership, data })
+                .map_err(|error| error.to_string()),
+        };
+        let result = catch_unwind(AssertUnwindSafe(make))
+            .unwrap_or_else(|payload| Err(format!("it panicked: {}", panic_message(&*payload))));
+        SnapshotMade { result, is_copy }
+    }
+}
+
+impl Snapshots {
+    /// Handles a snapshot from the leader that is about to be written.
+    pub(crate) fn on_received(&mut self, snapshot: &Snapshot, context: &Context) {
+        self.compaction.on_snapshot_from_leader(snapshot.last.index);
+        context.conditions.clear(Kind::SnapshotFailed);
+    }
+
+    /// Begins a snapshot if the log has grown enough since the last one. Begins a copy of the state if a follower needs a
+    /// snapshot and the storage has none to send.
+    pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
+        // A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
+        // from that time would have no voters, and no follower would accept it if this node became the leader.
+        let knows_members = !raw.membership().voters.incoming.nodes().is_empty();
+        if dispatch.failure.is_some() || !knows_members || self.compaction.is_in_progress() {
+            return;
+        }
+        // Changes of membership are applied when their entries are given to the applier. So this is the membership as
+        // of entry `last`.
+        let (last, membership, logger) = (dispatch.last, raw.membership(), context.logger());
+        let saver = if self.compaction.take_due(last.index) {
+            debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
+            Some(Arc::clone(&self.saver))
+        } else if !self.compaction.awaits_restore(last.index)
+            && self.copies.take_wanted()
+            && self.compaction.reserve()
+        {
+            debug!(logger, "a follower needs a snapshot, and the storage has none -> copy the state"; "last" => %last);
+            None
+        } else {
+            return;
+        };
+        let plan = SnapshotPlan { last, membership: membership.clone(), saver };
+        dispatch.jobs.push(ApplyJob::BeginSnapshot(Box::new(plan)));
+    }
+
+    /// Processes a report of the applier, before `dispatch` does.
+    pub(super) fn on_applied(&mut self, report: &mut ApplyReport, dispatch: &Dispatch) {
+        if let Some(task) = report.snapshot_task.take() {
+            debug_assert!(
+                self.compaction.is_in_progress(),
+                "the applier begins only snapshots that were asked for"
+            );
+            debug_assert!(self.task.is_none(), "one snapshot is made at a time");
+            self.task = Some(Box::new(task));
+        }
+        if report.restored > 0 && dispatch.is_durable {
+            // The storage now contains the whole state that came from the leader. Replace it with a checkpoint marker.
+            self.compaction.hurry();
+        }
+    }
+
+    /// Processes a finished snapshot: has the writer install it and compact the log.
+    pub(crate) fn on_made(
+        &mut self,
+        made: SnapshotMade,
+        raw: &RawNode,
+        (writes, dispatch): (&mut Writes, &Dispatch),
+        context: &mut Context,
+    ) {
+        let snapshot = match made.result {
+            Ok(snapshot) => snapshot,
+            Err(error) => return self.on_failed(&error, dispatch, context),
+        };
+        let (last, bytes, options) = (snapshot.last, snapshot.data.size(), &context.options);
+        if made.is_copy {
+            self.compaction.on_ended();
+            return self.copies.put(snapshot);
+        }
+        if !self.compaction.is_news(last.index) {
+            self.compaction.on_ended();
+            return debug!(
+                context.logger(),
+                "the leader's snapshot is newer than snapshot {last} -> drop it"
+            );
+        }
+        self.compaction.on_snapshot_size(bytes, options.overrides.snapshot_expansion_factor);
+        let followers = raw.status().progress;
+        let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, options);
+        if let Some(follower) = outrun {
+            event!(
+                context.conditions,
+                "snapshot_too_slow",
+                "{follower} receives its snapshot more slowly than the log grows, and will need another one: raise \
+                 `Options::catch_up_log_bytes`, or have clients write less until {follower} has caught up"
+            );
+        }
+        writes.compact(self.compaction.job(snapshot, keep, &followers, options));
+    }
+
+    /// Processes the result of installing a snapshot: the last index that it contains.
+    pub(crate) fn on_installed(
+        &mut self,
+        installed: Result<LogIndex, StorageError>,
+        raw: &mut RawNode,
+        dispatch: &Dispatch,
+        context: &mut Context,
+    ) {
+        raw.release_entries(self.compaction.discarded);
+        match installed {
+            Ok(last) => {
+                self.compaction.on_installed(last);
+                context.counters.snapshots_made += 1;
+                context.conditions.clear(Kind::SnapshotFailed);
+                debug!(context.logger(), "snapshot {last} is installed -> the log was compacted");
+            }
+            // The log has not changed. If the disk is broken, the next write will fail too and stop the node.
+            Err(error) => self.on_failed(&error, dispatch, context),
+        }
+    }
+
+    fn on_failed(&mut self, error: &dyn fmt::Display, dispatch: &Dispatch, context: &mut Context) {
+        self.compaction.on_failed(context.election_ticks);
+        context.counters.snapshots_failed += 1;
+        // A state that has failed has no snapshots, and that is a condition of its own.
+        if dispatch.failure.is_none() {
+            raise!(
+                context.conditions,
+                Kind::SnapshotFailed,
+                "cannot make a snapshot, so the log keeps growing: {error}; unless the state is the problem, \
+                 check whether the disk has room for one"
+            );
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Snapshots for followers, if the state machine stores its state itself.
+//!
+//! The storage of such a node contains only a [checkpoint marker](crate::applier::checkpoint), and no snapshot that could be
+//! sent. When a follower needs a snapshot, the consensus algorithm asks the storage for one, and gets the answer that
+//! it is not ready yet. The driver notices this, and has the state machine
+//! [begin](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus
+//! algorithm asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
+//! node's disk. The same happens while the stored snapshot is damaged.
+
+use std::{
+    io::{self, BufWriter, Read, Write},
+    sync::Arc,
+};
+
+use crate::{
+    applier::checkpoint::is_checkpoint_marker,
+    consensus::{
+        Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
+        StorageError, Term,
+    },
+    env::{sync::Mutex, thread},
+    util::pipe::pipe,
+};
+
+/// The maximum size of a copy that is kept in memory.
+const IN_MEMORY_MAX: usize = 1 << 20;
+/// The size of the pieces that are passed to the thread that sends the copy.
+const PIECE_BYTES: usize = 256 << 10;
+/// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database cannot free
+/// the old state that the copy refers to.
+const TIMEOUT_TICKS: u32 = 200;
+
+/// Shared between the storage, which is asked for a snapshot, and the driver, which has one made.
+#[derive(Clone, Default)]
+pub(crate) struct StreamedSnapshots(Arc<Mutex<StreamState>>);
+
+#[derive(Default)]
+struct StreamState {
+    is_wanted: bool,
+    /// The snapshot for the next follower that needs one, and its age in ticks. Boxed, because most nodes never have one.
+    ready: Option<Box<(Snapshot, u32)>>,
+}
+
+impl StreamedSnapshots {
+    /// Returns whether a follower needs a snapshot. If so, the caller must have one made.
+    pub(crate) fn take_wanted(&self) -> bool {
+        std::mem::take(&mut self.0.lock().is_wanted)
+    }
+
+    pub(crate) fn put(&self, snapshot: Snapshot) {
+        // Reset `is_wanted`, because the snapshot may have been asked for again while it was being made.
+        *self.0.lock() = StreamState { is_wanted: false, ready: Some(Box::new((snapshot, 0))) };
+    }
+
+    pub(crate) fn on_tick(&self) {
+        let mut state = self.0.lock();
+        state.ready.iter_mut().for_each(|ready| ready.1 += 1);
+        state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
+    }
+
+    /// Takes the copy that replaces the stored snapshot up to `kept`, for a log that begins at `first`.
+    fn fetch(&self, kept: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
+        let mut state = self.0.lock();
+        let ready = state.ready.take().map(|ready| ready.0);
+        // The log must contain the entries after the snapshot.
+        let ready = ready.filter(|ready| ready.last.index >= kept && ready.last.index.next() >= first);
+        state.is_wanted |= ready.is_none();
+        ready.ok_or(StorageError::SnapshotTemporarilyUnavailable)
+    }
+}
+
+/// The storage that the consensus algorithm reads. It returns copies of the state instead of checkpoint markers.
+pub(crate) struct StreamingStorage<S> {
+    pub(crate) storage: S,
+    pub(crate) copies: StreamedSnapshots,
+    /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a disaster recovery,
+    /// the log may lack entries that the state contains, so a follower that applied the log would reach another state.
+    pub(crate) superseded: Option<LogIndex>,
+}
+
+impl<S: Storage> Storage for StreamingStorage<S> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
+        self.storage.initial_state()
+    }
+
+    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
+        self.storage.entries(first, last, max_bytes)
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.storage.term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        self.storage.first_index()
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        self.storage.last_index()
+    }
+
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let stored = self.storage.snapshot().and_then(|stored| {
+            match stored.as_ref().map_or(Ok(false), |stored| is_checkpoint_marker(&stored.data)) {
+                Ok(is_marker) => Ok((stored, is_marker)),
+                // This read may be the one that has found the damage.
+                Err(error) => self.storage.snapshot().and(Err(error.into())),
+            }
+        });
+        let kept = match stored {
+            Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
+                stored.last.index
+            }
+            Ok((stored, _)) => return Ok(stored),
+            Err(StorageError::Damaged(last)) => last,
+            Err(error) => return Err(error),
+        };
+        self.copies.fetch(kept, self.storage.first_index()?).map(Some)
+    }
+}
+
+/// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the data are
+/// read.
+pub(crate) fn streamed(write: SnapshotWriter) -> io::Result<SnapshotData> {
+    let mut measured = Measured { bytes: 0, kept: Some(Vec::new()) };
+    write(&mut measured)?;
+    Ok(match measured.kept {
+        Some(bytes) => bytes.into(),
+        None => {
+            SnapshotData::from_source(Streamed { size: measured.bytes, write: Arc::new(Mutex::new(write)) })
+        }
+    })
+}
+
+/// Counts the written bytes, and keeps them as long as they fit into memory.
+struct Measured {
+    bytes: u64,
+    kept: Option<Vec<u8>>,
+}
+
+impl Write for Measured {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.bytes += bytes.len() as u64;
+        self.kept.take_if(|kept| kept.len() + bytes.len() > IN_MEMORY_MAX);
+        self.kept.iter_mut().for_each(|kept| kept.extend_from_slice(bytes));
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Snapshot data that are produced while they are read.
+struct Streamed {
+    size: u64,
+    /// Only one reader can use this at a time.
+    write: Arc<Mutex<SnapshotWriter>>,
+}
+
+impl SnapshotSource for Streamed {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        let ((writer, reader), write) = (pipe(), Arc::clone(&self.write));
+        let run = move || {
+            let mut output = BufWriter::with_capacity(PIECE_BYTES, writer);
+            let written = write.lock()(&mut output).and_then(|()| output.flush());
+            if let (Err(error), (pipe, _)) = (written, output.into_parts()) {
+                pipe.fail(error);
+            }
+        };
+        // The thread ends when everything is written, or when the reader is dropped.
+        thread::spawn("quorate-copy", run)?;
+        Ok(Box::new(reader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbers(count: u32) -> SnapshotWriter {
+        Box::new(move |output| (0..count).try_for_each(|number| output.write_all(&number.to_le_bytes())))
+    }
+
+    #[test]
+    fn what_is_streamed_can_be_read_again_and_again() {
+        for count in [3, 1_000_000] {
+            let data = streamed(numbers(count)).unwrap();
+            assert_eq!(data.size(), 4 * u64::from(count));
+            let mut broken_off = data.open().unwrap();
+            broken_off.read_exact(&mut [0; 4]).unwrap();
+            // The first reader has locked the writer. The second one gets it when the first is dropped.
+            let mut again = data.open().unwrap();
+            drop(broken_off);
+            assert_eq!(io::copy(&mut again, &mut io::sink()).unwrap(), data.size());
+        }
+    }
+}

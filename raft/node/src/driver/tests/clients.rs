@@ -1,0 +1,228 @@
+//! The outcomes that clients get when their leader steps down or their node stops.
+
+use super::*;
+use crate::driver::memory_budget::MemoryBudget;
+
+#[test]
+fn a_deposed_leader_tells_what_surely_was_not_done() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let mut lost = cluster.propose(1, "lost");
+    cluster.tick(24);
+    let mut kept = cluster.propose(2, "kept");
+    cluster.settle();
+    assert_eq!(kept.try_take(), Some(Outcome::Applied(1)));
+    assert_eq!(lost.try_take(), None);
+    cluster.cut_off.clear();
+    cluster.tick(2);
+    let leader = cluster.node(2).status().core.leader.map(|id| id.0);
+    assert!(leader.is_some());
+    assert_eq!(lost.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
+    for id in 1..=3 {
+        assert_eq!(cluster.lines(id), ["kept"]);
+    }
+}
+
+#[test]
+fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
+    let budget = MemoryBudget::of(2_000);
+    let [mut busy, mut quiet] = [(); 2].map(|()| Cluster::new(3, &options()));
+    for cluster in [&mut busy, &mut quiet] {
+        cluster.node(1).proposals.budget = budget.share();
+        cluster.cut_off.insert(1);
+    }
+    let is_refused = |cluster: &mut Cluster| {
+        let mut ticket = cluster.propose(1, "a");
+        cluster.settle();
+        ticket.try_take() == Some(refused(RefusalReason::Busy, Some(1)))
+    };
+    let taken = (0..1_000).position(|_| is_refused(&mut busy));
+    assert!(taken > Some(1), "{taken:?}");
+    assert_eq!([(); 3].map(|()| is_refused(&mut quiet)), [false, true, true]);
+    busy.cut_off.clear();
+    busy.tick(2);
+    assert!(!is_refused(&mut busy) && !is_refused(&mut quiet), "there is room again");
+}
+
+#[test]
+fn commands_that_were_proposed_together_end_together() {
+    let mut cluster = Cluster::new(3, &options());
+    let propose = |cluster: &mut Cluster, commands: [&'static str; 2]| {
+        let (waiter, ticket) = many::<usize>(commands.len());
+        cluster.node(1).admit(&commands, None, waiter);
+        ticket
+    };
+    let mut applied = propose(&mut cluster, ["a", "b"]);
+    cluster.settle();
+    assert_eq!(applied.try_take(), Some(Outcome::Applied(vec![1, 2])));
+    cluster.cut_off.insert(1);
+    let mut lost = propose(&mut cluster, ["c", "d"]);
+    cluster.tick(24);
+    let mut kept = cluster.propose(2, "e");
+    cluster.settle();
+    cluster.cut_off.clear();
+    cluster.tick(2);
+    assert_eq!(kept.try_take(), Some(Outcome::Applied(3)));
+    let leader = cluster.node(1).status().core.leader.map(|id| id.0);
+    assert_eq!(lost.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
+}
+
+#[test]
+fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
+    let mut cluster = Cluster::new(3, &options());
+    // The other nodes receive the command, but their answers to n1 are lost.
+    cluster.is_lost = |envelope| envelope.to == NodeId(1);
+    let mut ticket = cluster.propose(1, "a");
+    cluster.tick(40);
+    assert_ne!(cluster.node(1).status().core.role, StateRole::Leader, "it has stepped down");
+    assert_eq!(cluster.lines(2), ["a"]);
+    assert_eq!(ticket.try_take(), None, "it does not know the outcome yet");
+    cluster.is_lost = |_| false;
+    cluster.tick(3);
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
+}
+
+#[test]
+fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let mut lost = ["a", "b", "c"].map(|command| cluster.propose(1, command));
+    cluster.tick(24);
+    let mut kept = ["d", "e"].map(|command| cluster.propose(2, command));
+    cluster.settle();
+    cluster.cut_off.clear();
+    cluster.tick(2);
+    let mut later = cluster.propose(1, "f");
+    cluster.settle();
+    assert_eq!(cluster.lines(1), ["d", "e", "f"]);
+    let leader = cluster.node(1).status().core.leader.map(|id| id.0);
+    for ticket in &mut lost {
+        assert_eq!(ticket.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
+    }
+    for (ticket, line) in kept.iter_mut().chain([&mut later]).zip(1..) {
+        assert_eq!(ticket.try_take(), Some(Outcome::Applied(line)));
+    }
+}
+
+#[test]
+fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
+    let mut cluster = Cluster::new(3, &with_request_timeout(30));
+    cluster.cut_off.insert(1);
+    let mut ticket = cluster.propose(1, "a");
+    // The leader steps down within two election timeouts. After that, it waits for 30 more ticks.
+    cluster.tick(30);
+    assert_eq!(ticket.try_take(), None);
+    cluster.tick(30);
+    assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Undecided)));
+}
+
+#[test]
+fn i3_a_forward_that_nobody_answers_is_unknown() {
+    let mut cluster = Cluster::new(3, &with_request_timeout(30));
+    cluster.cut_off.insert(1);
+    let mut ticket = cluster.propose(2, "a");
+    cluster.tick(30);
+    assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
+}
+
+#[test]
+fn i3_a_node_that_stops_tells_who_waits_for_what() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let (mut appended, mut query) = (cluster.propose(1, "a"), cluster.query(1));
+    let mut forwarded = cluster.propose(2, "b");
+    cluster.settle();
+    cluster.restart(1);
+    cluster.restart(2);
+    assert_eq!(appended.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
+    assert_eq!(forwarded.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
+    assert_eq!(query.try_take(), Some(refused(RefusalReason::Stopped, None)));
+}
+
+/// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever node
+/// becomes the next leader.
+#[test]
+fn i1_a_command_in_the_state_machines_hands_outlives_its_leaders_office() {
+    let mut cluster = Cluster::new(1, &options());
+    let mut command = cluster.propose(1, "a");
+    cluster.nodes[0].write(&mut Outgoing::default());
+    cluster.node(1).raw.step_down();
+    let mut query = cluster.query(1);
+    for _ in 0..200 {
+        cluster.node(1).tick(None);
+        cluster.nodes[0].write(&mut Outgoing::default());
+    }
+    assert_eq!(command.try_take(), None, "the command still waits for a leader");
+    let status = cluster.node(1).status();
+    assert_eq!((status.waiting_proposals, status.entries_being_applied > 0), (1, true));
+    cluster.nodes[0].run(&mut Outgoing::default());
+    assert_eq!(command.try_take(), Some(Outcome::Applied(1)));
+    assert_eq!(query.try_take(), Some(Outcome::Applied(vec!["a".to_owned()])));
+    assert_eq!(cluster.node(1).status().waiting_proposals, 0);
+}
+
+/// In another library, a leader read the state and proposed a command that was based on it. Before the command was
+/// appended, another node had been the leader and had changed the state, and then the first one had become the leader
+/// again. So the command was based on an old state.
+#[test]
+fn j25_command_from_an_earlier_leadership_is_refused() {
+    let mut cluster = Cluster::new(3, &options());
+    let term = cluster.node(1).status().core.hard_state.term;
+    let propose = |cluster: &mut Cluster, id, term| {
+        let (waiter, ticket) = one::<usize>();
+        cluster.node(id).admit(&["worked out"], Some(term), waiter);
+        cluster.settle();
+        ticket
+    };
+    assert_eq!(propose(&mut cluster, 1, term).try_take(), Some(Outcome::Applied(1)));
+    let not_led = |leader| Some(refused(RefusalReason::TermNotLed { term }, Some(leader)));
+    assert_eq!(propose(&mut cluster, 2, term).try_take(), not_led(1), "a follower does not forward it");
+    for (former, next) in [(1, 2), (2, 1)] {
+        cluster.node(former).transfer_leader(next).on_done(drop);
+        cluster.settle();
+        cluster.propose(usize::try_from(next).unwrap(), "changes the state").on_done(drop);
+        cluster.settle();
+    }
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
+    assert_eq!(propose(&mut cluster, 1, term).try_take(), not_led(1));
+    assert_eq!(cluster.lines(1), ["worked out", "changes the state", "changes the state"]);
+    let term = cluster.node(1).status().core.hard_state.term;
+    assert_eq!(propose(&mut cluster, 1, term).try_take(), Some(Outcome::Applied(4)));
+}
+
+#[test]
+fn a_command_that_a_newer_follower_passes_on_is_refused_and_those_beside_it_are_applied() {
+    let mut cluster = Cluster::new(3, &options());
+    let (mut before, mut newer, mut after) =
+        (cluster.propose(2, "a"), cluster.propose(2, "newer"), cluster.propose(2, "b"));
+    cluster.settle();
+    assert_eq!(newer.try_take(), Some(refused(RefusalReason::RefusedByLeader, Some(1))));
+    assert_eq!(before.try_take(), Some(Outcome::Applied(1)));
+    assert_eq!(after.try_take(), Some(Outcome::Applied(2)));
+    assert_eq!(cluster.lines(3), ["a", "b"]);
+}
+
+#[test]
+fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
+    // A fifth of this is 30 ticks.
+    let mut cluster = Cluster::new(3, &with_request_timeout(150));
+    cluster.cut_off.extend([1, 3]);
+    cluster.tick(24);
+    assert_eq!(cluster.node(2).status().core.leader, None);
+    let mut kept = ["a", "b"].map(|command| cluster.propose(2, command));
+    assert_eq!(cluster.node(2).status().waiting_proposals, 2);
+    cluster.cut_off.remove(&3);
+    cluster.tick(28);
+    // The commands are applied in the order in which they arrived.
+    assert_eq!(kept.each_mut().map(Ticket::try_take), [Some(Outcome::Applied(1)), Some(Outcome::Applied(2))]);
+
+    // The former leader has stepped down, and knows no other leader.
+    let mut late = cluster.propose(1, "c");
+    cluster.tick(29);
+    assert_eq!(late.try_take(), None);
+    cluster.tick(1);
+    assert_eq!(late.try_take(), Some(refused(RefusalReason::NoLeader, None)));
+    let mut stopped = cluster.propose(1, "d");
+    cluster.restart(1);
+    assert_eq!(stopped.try_take(), Some(refused(RefusalReason::Stopped, None)));
+}

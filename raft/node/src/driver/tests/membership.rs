@@ -1,0 +1,237 @@
+//! Changes of membership.
+
+use super::*;
+use crate::{
+    MembershipError,
+    consensus::{ChangeError, ChangeStep, ConfChange, ConfChangeError, Membership, Transition},
+    driver::membership::MembershipChange,
+};
+
+impl Cluster {
+    pub(super) fn change(&mut self, id: usize, change: &ConfChange) -> Ticket<Membership> {
+        self.change_from(id, None, Some(change.clone()))
+    }
+
+    fn change_from(
+        &mut self,
+        id: usize,
+        planned_from: Option<Membership>,
+        change: Option<ConfChange>,
+    ) -> Ticket<Membership> {
+        let ((completion, ticket), driver) = (Completion::ticket(), self.node(id));
+        let request = MembershipChange { planned_from, change, completion };
+        driver.membership.propose(request, &mut driver.raw, driver.dispatch.last.index, &driver.context);
+        ticket
+    }
+
+    pub(super) fn membership(&mut self, id: usize) -> String {
+        self.node(id).status().core.membership.to_string()
+    }
+}
+
+pub(super) fn add_voter(node: u64) -> ConfChange {
+    ConfChange::single(ChangeStep::AddVoter(NodeId(node)))
+}
+
+pub(super) fn text(outcome: Option<Outcome<Membership>>) -> String {
+    match outcome {
+        Some(Outcome::Applied(membership)) => membership.to_string(),
+        Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
+        Some(Outcome::Unknown(reason)) => format!("unknown: {reason}"),
+        None => "pending".to_owned(),
+    }
+}
+
+#[test]
+fn a_change_is_in_force_on_all_nodes_when_it_is_applied() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3))));
+    assert_eq!(ticket.try_take(), None);
+    cluster.settle();
+    assert_eq!(text(ticket.try_take()), "voters=[n1 n2]");
+    assert_eq!(
+        (cluster.membership(1), cluster.membership(2)),
+        (cluster.membership(2), cluster.membership(1))
+    );
+}
+
+#[test]
+fn a_change_is_told_when_the_state_machine_has_come_to_it_so_that_the_next_can_follow() {
+    let mut cluster = Cluster::new(1, &options());
+    let learner = |node| ConfChange::single(ChangeStep::AddLearner(NodeId(node)));
+    let mut first = cluster.change(1, &learner(2));
+    cluster.nodes[0].write(&mut Outgoing::default());
+    assert_eq!(cluster.membership(1), "voters=[n1] learners=[n2]", "it is in force");
+    assert_eq!(first.try_take(), None, "another could not be proposed yet");
+    cluster.nodes[0].run(&mut Outgoing::default());
+    assert_eq!(text(first.try_take()), "voters=[n1] learners=[n2]");
+    let mut second = cluster.change(1, &learner(3));
+    cluster.settle();
+    assert_eq!(text(second.try_take()), "voters=[n1] learners=[n2 n3]");
+}
+
+#[test]
+fn a_change_that_is_not_settled_when_its_leader_loses_office_is_in_doubt() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::AddLearner(NodeId(4))));
+    let mut outgoing = Outgoing::default();
+    cluster.nodes[0].write(&mut outgoing);
+    for envelope in std::mem::take(&mut outgoing) {
+        let Some(node) = cluster.nodes.get_mut(usize::try_from(envelope.to.0).unwrap() - 1) else { continue };
+        node.driver.receive(envelope);
+        node.run(&mut outgoing);
+    }
+    for envelope in outgoing {
+        cluster.node(1).receive(envelope);
+    }
+    cluster.nodes[0].write(&mut Outgoing::default());
+    cluster.node(1).raw.step_down();
+    cluster.nodes[0].write(&mut Outgoing::default());
+    assert_eq!(ticket.try_take(), None);
+    cluster.nodes[0].run(&mut Outgoing::default());
+    let told = text(ticket.try_take());
+    assert!(told.contains("this node lost its leadership meanwhile"), "{told}");
+    // The change is active nevertheless. The next leader confirms it when it is settled there.
+    cluster.tick(20);
+    let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
+    let mut again = cluster.change_from(leader, None, None);
+    cluster.settle();
+    assert_eq!(text(again.try_take()), "voters=[n1 n2 n3] learners=[n4]");
+}
+
+#[test]
+fn a_change_is_refused_with_its_reason_and_on_a_follower_with_the_leader() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut elsewhere = cluster.change(2, &add_voter(4));
+    assert_eq!(elsewhere.try_take(), Some(refused(RefusalReason::NotLeader, Some(1))));
+    let mut elsewhere = cluster.change_from(2, None, None);
+    assert_eq!(elsewhere.try_take(), Some(refused(RefusalReason::NotLeader, Some(1))));
+    let nonsense = ConfChangeError::Change(ChangeError::NotJoint);
+    let mut leave = cluster.change(1, &ConfChange::leave_joint());
+    assert_eq!(leave.try_take(), Some(refused(RefusalReason::ConfChange(nonsense), Some(1))));
+    let mut first = cluster.change(1, &add_voter(4));
+    let mut second = cluster.change(1, &add_voter(5));
+    let Some(Outcome::NotAccepted(refusal)) = second.try_take() else { panic!("one at a time") };
+    assert!(
+        matches!(refusal.reason, RefusalReason::ConfChange(ConfChangeError::InFlight { .. })),
+        "{refusal}"
+    );
+    cluster.settle();
+    assert_eq!(text(first.try_take()), "voters=[n1 n2 n3 n4]");
+}
+
+#[test]
+fn a_change_that_another_leader_displaces_has_no_effect() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let mut lost = cluster.change(1, &add_voter(4));
+    cluster.tick(24);
+    cluster.propose(2, "kept").on_done(drop);
+    cluster.settle();
+    cluster.cut_off.clear();
+    cluster.tick(2);
+    assert_eq!(lost.try_take(), Some(Outcome::Unknown(UnknownReason::LeadershipLost)));
+    assert_eq!(cluster.membership(1), "voters=[n1 n2 n3]");
+}
+
+#[test]
+fn a_snapshot_and_a_restart_keep_the_membership() {
+    let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, keep_entries: 2, ..options() });
+    cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3)))).on_done(drop);
+    cluster.settle();
+    while cluster.node(1).context.counters.snapshots_made == 0 {
+        cluster.propose(1, "x").on_done(drop);
+        cluster.settle();
+        cluster.nodes[0].make_snapshot();
+    }
+    let again = node(NodeId(1), &cluster.storages[0], &options());
+    assert_eq!(again.driver.status().core.membership.to_string(), "voters=[n1 n2]");
+
+    // Node 2 has no snapshot, so it learns the membership from its log.
+    let config = Config { applied: cluster.node(2).dispatch.applied, ..Config::new(NodeId(2), 7) };
+    let durable = Member::new(config, &cluster.storages[1], &options());
+    assert_eq!(durable.driver.status().core.membership.to_string(), "voters=[n1 n2]");
+}
+
+#[test]
+fn a_leader_that_removes_itself_tells_that_it_is_done() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(1))));
+    cluster.settle();
+    assert_eq!(text(ticket.try_take()), "voters=[n2 n3]");
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Follower);
+}
+
+/// A removed node is shut down. If the other nodes forgot that it was removed, they would wait for its vote for ever.
+#[test]
+fn who_was_removed_is_not_needed_after_a_restart() {
+    let mut cluster = Cluster::new(2, &options());
+    cluster.nodes.iter_mut().for_each(|node| node.driver.writes.defers_commit_writes = true);
+    let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(2))));
+    cluster.settle();
+    assert_eq!(text(ticket.try_take()), "voters=[n1]");
+    cluster.cut_off = [1, 2].into();
+    cluster.nodes[0] = node(NodeId(1), &cluster.storages[0], &options());
+    cluster.tick(50);
+    assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
+}
+
+#[test]
+fn a_change_is_told_when_its_commit_is_durable() {
+    let mut cluster = Cluster::new(2, &options());
+    cluster.nodes.iter_mut().for_each(|node| node.driver.writes.defers_commit_writes = true);
+    let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(2))));
+    // Node 1 sends and writes the entry, and node 2 acknowledges it.
+    let mut outgoing = Outgoing::default();
+    cluster.nodes[0].write(&mut outgoing);
+    outgoing.drain(..).filter(|sent| sent.to == NodeId(2)).for_each(|sent| {
+        cluster.nodes[1].driver.receive(sent);
+    });
+    cluster.nodes[1].write(&mut outgoing);
+    outgoing.drain(..).for_each(|sent| cluster.nodes[0].driver.receive(sent));
+    // The entry is committed and applied, but the new commit index is not durable yet.
+    let node = &mut cluster.nodes[0];
+    while node.driver.has_work() {
+        node.driver.run(&mut outgoing);
+    }
+    let applied = node.applier.run_all(node.driver.take_apply_jobs()).unwrap();
+    node.driver.on_applied(applied);
+    assert_eq!(ticket.try_take(), None);
+    cluster.settle();
+    assert_eq!(text(ticket.try_take()), "voters=[n1]");
+}
+
+#[test]
+fn change_of_several_voters_ends_when_the_joint_configuration_is_left() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.join();
+    let steps = [ChangeStep::AddVoter(NodeId(4)), ChangeStep::Remove(NodeId(1))];
+    let mut ticket = cluster.change(1, &ConfChange::of(steps, Transition::Auto));
+    cluster.tick(5);
+    assert_eq!(text(ticket.try_take()), "voters=[n2 n3 n4]");
+}
+
+#[test]
+fn change_that_was_planned_from_an_earlier_membership_is_refused() {
+    let mut cluster = Cluster::new(3, &options());
+    let before = cluster.node(1).raw.membership().clone();
+    let mut remove = |node| {
+        let change = ConfChange::single(ChangeStep::Remove(NodeId(node)));
+        let mut ticket = cluster.change_from(1, Some(before.clone()), Some(change));
+        cluster.settle();
+        ticket.try_take()
+    };
+    assert_eq!(text(remove(3)), "voters=[n1 n2]");
+    assert_eq!(remove(2), Some(refused(RefusalReason::Membership(MembershipError::Outdated), Some(1))));
+}
+
+#[test]
+fn change_that_never_commits_times_out() {
+    let mut cluster = Cluster::new(3, &with_request_timeout(30));
+    cluster.is_lost = |envelope| matches!(envelope.message, Message::AppendAccepted { .. });
+    let mut ticket = cluster.change(1, &add_voter(4));
+    cluster.tick(30);
+    assert_eq!(ticket.try_take(), None);
+    cluster.tick(1);
+    assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Undecided)));
+}

@@ -1,0 +1,488 @@
+//! Tests with several drivers that exchange messages step by step. There are no threads and no clocks, so each run is
+//! the same.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use crossbeam_channel::unbounded;
+use slog::{Discard, Logger, o};
+
+use super::{proposals::Proposal, reads::Read, snapshots::SnapshotTask, *};
+use crate::{
+    Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
+    applier::ApplyJob,
+    consensus::{MemStorage, Message, Term},
+    internals::Completion,
+    request::batch::Waiter,
+    tests::{Extended, Journal, many, one},
+    writer::{WriteJob, Writer},
+};
+
+mod clients;
+mod compaction;
+mod exports;
+mod guards;
+mod membership;
+mod pipelined;
+mod reads;
+mod readys;
+mod snapshot_memberships;
+mod status;
+mod transfers;
+
+/// The messages that were sent.
+type Outgoing = Vec<Envelope>;
+
+/// A node whose jobs are executed at once.
+struct Member {
+    driver: Driver,
+    writer: Writer<MemStorage>,
+    applier: Applier<Extended<Journal>>,
+}
+
+struct Cluster {
+    nodes: Vec<Member>,
+    storages: Vec<MemStorage>,
+    cut_off: BTreeSet<u64>,
+    /// Nodes whose state machines hang.
+    stalled: BTreeSet<u64>,
+    /// Decides which of the other messages are lost.
+    is_lost: fn(&Envelope) -> bool,
+}
+
+/// Returns options with which a request waits for 100 ticks, and a command does not wait for a leader.
+fn options() -> Options {
+    Options::default()
+}
+
+fn with_request_timeout(ticks: u32) -> Options {
+    Options { request_timeout: Some(options().tick * ticks), ..options() }
+}
+
+/// What the loop does with a driver, in single steps.
+impl Driver {
+    fn open_journal(
+        config: Config,
+        options: Options,
+        storage: &impl StorageWriter,
+    ) -> (Self, Applier<Extended<Journal>>) {
+        let conditions = Conditions::new(Logger::root(Discard, o!()));
+        Self::open(config, options, Extended::default(), storage, conditions).unwrap()
+    }
+
+    fn run(&mut self, outgoing: &mut Outgoing) {
+        self.propose();
+        self.reads.ask(&mut self.raw);
+        self.handle_ready().unwrap();
+        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
+        outgoing.append(&mut self.outbox);
+    }
+
+    fn receive(&mut self, envelope: Envelope) {
+        self.step(envelope, Default::default).unwrap();
+    }
+
+    fn admit(&mut self, commands: &[&str], term: Option<Term>, waiter: Waiter) {
+        let commands = commands.iter().map(|command| Bytes::copy_from_slice(command.as_bytes())).collect();
+        self.proposals.admit(Proposal { commands, term, waiter }, &self.raw, &mut self.context);
+    }
+
+    fn submit(&mut self, command: &str) -> Ticket<usize> {
+        let (waiter, ticket) = one();
+        self.admit(&[command], None, waiter);
+        self.propose();
+        ticket
+    }
+
+    fn query(&mut self, consistency: Consistency) -> Ticket<Vec<String>> {
+        let (waiter, ticket) = one();
+        let read = Read { query: Some(Box::new(())), consistency, waiter };
+        self.reads.admit(read, self.raw.leader(), &mut self.context);
+        ticket
+    }
+
+    fn transfer_leader(&mut self, to: u64) -> Ticket<()> {
+        let (completion, ticket) = Completion::ticket();
+        self.transfers.request(NodeId(to), completion, &mut self.raw, &self.context);
+        ticket
+    }
+
+    fn begin_stop(&mut self) {
+        self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
+    }
+
+    fn take_write_jobs(&mut self) -> Vec<WriteJob> {
+        std::mem::take(&mut self.writes.jobs)
+    }
+
+    fn take_apply_jobs(&mut self) -> Vec<ApplyJob> {
+        std::mem::take(&mut self.dispatch.jobs)
+    }
+
+    fn take_snapshot_task(&mut self) -> Option<SnapshotTask> {
+        self.snapshots.task.take().map(|task| *task)
+    }
+
+    fn make_snapshot(&mut self, task: SnapshotTask) {
+        let made = task.run(Arc::default());
+        self.snapshots.on_made(made, &self.raw, (&mut self.writes, &self.dispatch), &mut self.context);
+    }
+}
+
+impl Member {
+    fn new(config: Config, storage: &MemStorage, options: &Options) -> Self {
+        let (driver, applier) = Driver::open_journal(config, options.clone(), storage);
+        Self { driver, writer: Writer::new(storage.clone()), applier }
+    }
+
+    /// Sends the node's messages and executes its write jobs, but not its apply jobs.
+    fn write(&mut self, outgoing: &mut Outgoing) {
+        loop {
+            self.driver.run(outgoing);
+            if self.driver.writes.jobs.is_empty() && !self.driver.has_work() {
+                return;
+            }
+            let written = self.writer.run(self.driver.take_write_jobs()).unwrap();
+            self.driver.on_written(written);
+        }
+    }
+
+    /// Sends the node's messages and executes all of its jobs.
+    fn run(&mut self, outgoing: &mut Outgoing) {
+        loop {
+            self.write(outgoing);
+            let jobs = self.driver.take_apply_jobs();
+            if jobs.is_empty() {
+                return;
+            }
+            self.driver.on_applied(self.applier.run_all(jobs).unwrap());
+        }
+    }
+
+    /// Makes a snapshot if one is due. Returns whether it was.
+    fn make_snapshot(&mut self) -> bool {
+        let Some(task) = self.driver.take_snapshot_task() else { return false };
+        self.keep(task);
+        true
+    }
+
+    fn keep(&mut self, task: SnapshotTask) {
+        self.driver.make_snapshot(task);
+        self.run(&mut Outgoing::default());
+    }
+}
+
+fn node(id: NodeId, storage: &MemStorage, options: &Options) -> Member {
+    // Keep no entries in memory, so that a follower that is behind needs a snapshot.
+    let config = Config { max_log_bytes_in_memory: 0, ..Config::new(id, id.0) };
+    Member::new(config, storage, options)
+}
+
+impl Cluster {
+    /// Creates `size` nodes, the first of which is the leader.
+    fn new(size: u64, options: &Options) -> Self {
+        let voters: Vec<_> = (1..=size).map(NodeId).collect();
+        let storages: Vec<_> = voters.iter().map(|_| MemStorage::with_voters(voters.clone())).collect();
+        let nodes = voters.iter().zip(&storages).map(|(id, storage)| node(*id, storage, options));
+        let nodes = nodes.collect();
+        let (cut_off, stalled) = (BTreeSet::new(), BTreeSet::new());
+        let mut cluster = Self { nodes, storages, cut_off, stalled, is_lost: |_| false };
+        cluster.node(1).raw.campaign().unwrap();
+        cluster.settle();
+        assert_eq!(cluster.node(1).status().core.role, StateRole::Leader);
+        cluster
+    }
+
+    fn node(&mut self, id: usize) -> &mut Driver {
+        &mut self.nodes[id - 1].driver
+    }
+
+    /// Adds a node that is not a member yet, and knows the three first members.
+    fn join(&mut self) {
+        let id = NodeId(self.nodes.len() as u64 + 1);
+        let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
+        self.nodes.push(node(id, &storage, &options()));
+        self.storages.push(storage);
+    }
+
+    fn propose(&mut self, id: usize, command: &'static str) -> Ticket<usize> {
+        self.node(id).submit(command)
+    }
+
+    fn query(&mut self, id: usize) -> Ticket<Vec<String>> {
+        self.node(id).query(Consistency::Linearizable)
+    }
+
+    /// Stops a node and starts it again.
+    fn restart(&mut self, id: usize) {
+        self.nodes[id - 1] = node(NodeId(id as u64), &self.storages[id - 1], &options());
+    }
+
+    /// Runs all nodes and delivers all messages, until there is nothing left to do. Returns the delivered messages.
+    fn settle(&mut self) -> Vec<Envelope> {
+        let mut carried = Vec::new();
+        loop {
+            let mut outgoing = Outgoing::default();
+            for (node, id) in self.nodes.iter_mut().zip(1..) {
+                if self.stalled.contains(&id) { node.write(&mut outgoing) } else { node.run(&mut outgoing) }
+            }
+            if outgoing.is_empty() {
+                return carried;
+            }
+            for envelope in outgoing {
+                let is_cut = [envelope.from, envelope.to].iter().any(|node| self.cut_off.contains(&node.0));
+                if is_cut || (self.is_lost)(&envelope) {
+                    continue;
+                }
+                carried.push(envelope.clone());
+                let to = usize::try_from(envelope.to.0).unwrap();
+                // Some members may not be running yet.
+                if let Some(node) = self.nodes.get_mut(to - 1) {
+                    node.driver.receive(envelope);
+                }
+            }
+        }
+    }
+
+    fn tick(&mut self, count: u32) {
+        for _ in 0..count {
+            self.nodes.iter_mut().for_each(|node| node.driver.tick(None));
+            self.settle();
+        }
+    }
+
+    fn lines(&mut self, id: usize) -> Vec<String> {
+        self.nodes[id - 1].applier.state_machine().inner.lines.clone()
+    }
+}
+
+fn refused<T>(reason: RefusalReason, leader: Option<u64>) -> Outcome<T> {
+    Outcome::refused(reason, leader.map(NodeId))
+}
+
+#[test]
+fn a_proposal_is_answered_once_it_is_applied_whoever_took_it() {
+    let mut cluster = Cluster::new(3, &options());
+    let (mut at_leader, mut at_follower) = (cluster.propose(1, "a"), cluster.propose(2, "b"));
+    assert_eq!(at_leader.try_take(), None);
+    cluster.settle();
+    assert_eq!(at_leader.try_take(), Some(Outcome::Applied(1)));
+    assert_eq!(at_follower.try_take(), Some(Outcome::Applied(2)));
+    for id in 1..=3 {
+        assert_eq!(cluster.lines(id), ["a", "b"]);
+    }
+}
+
+#[test]
+fn a_batch_ends_once_and_before_its_responses() {
+    let mut cluster = Cluster::new(1, &options());
+    let batches = Arc::clone(&cluster.nodes[0].applier.state_machine().batches);
+    let before = batches.load(Ordering::Relaxed);
+    let (told, outcomes) = unbounded();
+    for command in ["a", "b", "c"] {
+        let (batches, told) = (Arc::clone(&batches), told.clone());
+        let tell = move |outcome| told.send((outcome, batches.load(Ordering::Relaxed))).unwrap();
+        cluster.propose(1, command).on_done(tell);
+    }
+    cluster.settle();
+    let outcomes: Vec<_> = outcomes.try_iter().collect();
+    assert_eq!(outcomes, [1, 2, 3].map(|line| (Outcome::Applied(line), before + 1)));
+}
+
+#[test]
+fn without_a_leader_a_proposal_is_refused_and_a_query_waits() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off = [1, 2, 3].into();
+    cluster.tick(30);
+    let (mut proposal, mut query) = (cluster.propose(2, "a"), cluster.query(2));
+    assert_eq!(proposal.try_take(), Some(refused(RefusalReason::NoLeader, None)));
+    cluster.tick(3);
+    assert_eq!(query.try_take(), None);
+    cluster.cut_off.clear();
+    cluster.tick(40);
+    assert_eq!(query.try_take(), Some(Outcome::Applied(vec![])));
+}
+
+#[test]
+fn a_query_that_no_quorum_confirms_is_refused_in_the_end() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let mut query = cluster.query(1);
+    cluster.tick(100);
+    assert_eq!(query.try_take(), None);
+    cluster.tick(1);
+    assert_eq!(query.try_take(), Some(refused(RefusalReason::ReadTimeout, None)));
+    assert_eq!(cluster.node(1).status().waiting_queries, 0);
+}
+
+#[test]
+fn queries_of_one_turn_share_one_read() {
+    let mut cluster = Cluster::new(3, &options());
+    let mut queries: Vec<_> = (0..5).map(|_| cluster.query(2)).collect();
+    let carried = cluster.settle();
+    let is_read = |envelope: &&Envelope| matches!(envelope.message, Message::ReadIndex { .. });
+    assert_eq!(carried.iter().filter(is_read).count(), 1);
+    assert!(queries.iter_mut().all(|query| query.try_take() == Some(Outcome::Applied(vec![]))));
+}
+
+#[test]
+fn a_query_waits_until_as_much_is_applied_as_its_leader_had_committed() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.is_lost =
+        |envelope| envelope.to == NodeId(2) && matches!(envelope.message, Message::AppendRequest { .. });
+    let mut proposal = cluster.propose(1, "a");
+    cluster.settle();
+    assert_eq!(proposal.try_take(), Some(Outcome::Applied(1)));
+    let mut query = cluster.query(2);
+    cluster.settle();
+    assert_eq!(query.try_take(), None, "its leader has answered, but this node lacks an entry");
+    cluster.is_lost = |_| false;
+    cluster.tick(5);
+    assert_eq!(query.try_take(), Some(Outcome::Applied(vec!["a".to_owned()])));
+}
+
+#[test]
+fn a_read_whose_message_is_lost_is_asked_again_though_the_leader_stays() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.is_lost = |envelope| matches!(envelope.message, Message::ReadIndex { .. });
+    let mut query = cluster.query(2);
+    cluster.settle();
+    cluster.is_lost = |_| false;
+    cluster.tick(25);
+    assert_eq!(query.try_take(), Some(Outcome::Applied(vec![])));
+}
+
+#[test]
+fn a_lost_read_is_asked_again_and_sees_what_the_next_leader_did() {
+    let mut cluster = Cluster::new(3, &options());
+    cluster.cut_off.insert(1);
+    let mut query = cluster.query(1);
+    // The other nodes elect a leader and continue without the first one.
+    cluster.tick(40);
+    let mut proposal = cluster.propose(2, "a");
+    cluster.settle();
+    assert!(matches!(proposal.try_take(), Some(Outcome::Applied(_))));
+    assert_eq!(query.try_take(), None);
+    cluster.cut_off.clear();
+    cluster.tick(9);
+    assert_eq!(query.try_take(), Some(Outcome::Applied(vec!["a".to_owned()])));
+}
+
+#[test]
+fn who_is_far_behind_is_sent_a_snapshot() {
+    let options = Options { compact_after_bytes: 100, keep_entries: 2, ..options() };
+    let mut cluster = Cluster::new(3, &options);
+    cluster.cut_off.insert(3);
+    for _ in 0..30 {
+        cluster.propose(1, "x").on_done(drop);
+        cluster.settle();
+        for node in &mut cluster.nodes {
+            node.make_snapshot();
+        }
+    }
+    assert!(cluster.node(1).context.counters.snapshots_made > 2);
+    assert!(cluster.storages[0].first_index().unwrap() > LogIndex(20));
+    cluster.cut_off.clear();
+    cluster.tick(5);
+    assert_eq!(cluster.node(3).context.counters.snapshots_restored, 1);
+    assert_eq!(cluster.lines(3), cluster.lines(1));
+    assert_eq!(cluster.lines(3).len(), 30);
+}
+
+#[test]
+fn a_node_starts_again_from_its_snapshot() {
+    let options = Options { compact_after_bytes: 100, keep_entries: 2, ..options() };
+    let mut cluster = Cluster::new(1, &options);
+    for _ in 0..10 {
+        cluster.propose(1, "x").on_done(drop);
+        cluster.settle();
+        cluster.nodes[0].make_snapshot();
+    }
+    let storage = cluster.storages[0].clone();
+    let mut node = Member::new(Config::new(NodeId(1), 99), &storage, &options);
+    let restored = node.applier.state_machine().inner.lines.len();
+    let applied = node.driver.dispatch.applied;
+    assert!(restored > 0 && applied > LogIndex(3), "restored {restored} up to {applied}");
+    node.driver.raw.campaign().unwrap();
+    node.run(&mut Outgoing::default());
+    assert_eq!(node.applier.state_machine().inner.lines.len(), 10);
+}
+
+#[test]
+fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() {
+    let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
+    let fail: crate::consensus::SnapshotWriter = Box::new(|_| panic!("no memory"));
+    assert!(cluster.node(1).take_snapshot_task().is_none());
+    for _ in 0..4 {
+        cluster.propose(1, "x").on_done(drop);
+        cluster.settle();
+    }
+    let task = cluster.node(1).take_snapshot_task().unwrap();
+    cluster.nodes[0].keep(SnapshotTask { write: fail, ..task });
+    assert_eq!(cluster.node(1).context.counters.snapshots_failed, 1);
+    cluster.tick(99);
+    assert!(cluster.node(1).take_snapshot_task().is_none());
+    cluster.tick(1);
+    assert!(cluster.nodes[0].make_snapshot());
+    assert_eq!(cluster.node(1).context.counters.snapshots_made, 1);
+}
+
+#[test]
+fn messages_that_make_no_sense_are_counted_and_change_nothing() {
+    let mut cluster = Cluster::new(3, &options());
+    let term = cluster.node(1).status().core.hard_state.term;
+    let nonsense = [
+        Envelope {
+            from: NodeId(9),
+            to: NodeId(7),
+            term,
+            message: Message::CommitNotice { commit: LogIndex(1) },
+        },
+        Envelope {
+            from: NodeId(9),
+            to: NodeId(1),
+            term,
+            message: Message::AppendAccepted { matched: LogIndex(u64::MAX) },
+        },
+        Envelope {
+            from: NodeId(1),
+            to: NodeId(1),
+            term,
+            message: Message::VoteResponse { granted: true, committed: None },
+        },
+        Envelope {
+            from: NodeId(2),
+            to: NodeId(1),
+            term,
+            message: Message::CommitNotice { commit: LogIndex(u64::MAX) },
+        },
+        Envelope {
+            from: NodeId(2),
+            to: NodeId(1),
+            term: Term::ZERO,
+            message: Message::ReadIndex { token: Bytes::from_static(b"?") },
+        },
+    ];
+    for envelope in nonsense {
+        cluster.node(1).receive(envelope);
+    }
+    assert_eq!(cluster.node(1).context.counters.messages_rejected, 4);
+    let mut ticket = cluster.propose(1, "a");
+    cluster.settle();
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
+}
+
+#[test]
+fn too_many_that_wait_are_refused() {
+    let mut cluster = Cluster::new(1, &Options { max_pending_requests: 2, ..options() });
+    let mut tickets: Vec<_> = ["a", "b", "c"].map(|command| cluster.propose(1, command)).into();
+    let mut queries: Vec<_> = (0..3).map(|_| cluster.query(1)).collect();
+    assert_eq!(tickets[2].try_take(), Some(refused(RefusalReason::Busy, Some(1))));
+    assert_eq!(queries[2].try_take(), Some(refused(RefusalReason::Busy, Some(1))));
+    cluster.settle();
+    assert_eq!(tickets[1].try_take(), Some(Outcome::Applied(2)));
+    assert!(queries[1].try_take().is_some());
+}

@@ -1,0 +1,135 @@
+//! Transfers leadership (thesis §3.10): when an operator asks for it, and when this node cannot go on leading.
+
+use slog::{debug, info, warn};
+
+use super::{contacts::Contacts, context::Context};
+use crate::{
+    consensus::{NodeId, RawNode, StateRole, Transfer, TransferError, TransferOutcome},
+    request::{
+        outcome::{Outcome, Refusal, RefusalReason},
+        ticket::Completion,
+    },
+};
+
+#[derive(Default)]
+pub(crate) struct Transfers {
+    /// The clients that wait for a transfer to a node, oldest first.
+    requested: Vec<(NodeId, Completion<()>)>,
+    /// The number of hand-overs that this node has tried.
+    attempts: usize,
+    /// If the node is stopping: the tick in which it stops at the latest.
+    stop_deadline: Option<u64>,
+    /// Whether a node that is stopping waits for the end of a transfer.
+    is_handing_over: bool,
+}
+
+/// Why a leader gives up its leadership.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HandOver {
+    Stop,
+    DiskFull,
+    /// The state machine has made no progress for this number of ticks.
+    Stalled {
+        ticks: u64,
+    },
+}
+
+impl Transfers {
+    /// Transfers leadership to `to` for a client: see [`Handle::transfer_leader`](crate::Handle::transfer_leader).
+    pub(crate) fn request(
+        &mut self,
+        to: NodeId,
+        mut completion: Completion<()>,
+        raw: &mut RawNode,
+        context: &Context,
+    ) {
+        let (leader, leads) = (raw.leader(), raw.role() == StateRole::Leader);
+        if leader == Some(to) {
+            if leads && raw.transfer_leader(to).is_ok() {
+                debug!(context.logger(), "asked to stay the leader -> cancel the transfer of leadership");
+            }
+            return completion.complete(Outcome::Applied(()));
+        }
+        // A follower could forward the request to the leader, but would never learn the result. So it refuses.
+        match if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) } {
+            Ok(()) => {
+                completion.mark_in_doubt();
+                self.requested.push((to, completion));
+            }
+            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_transfer(error, leader))),
+        }
+    }
+
+    /// Handles the end of a transfer.
+    pub(crate) fn on_end(&mut self, Transfer { to, outcome }: Transfer, leader: Option<NodeId>) {
+        // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
+        // `begin_stop` may have replaced it with a transfer to another node.
+        self.is_handing_over &= outcome == TransferOutcome::Cancelled;
+        // If there are several transfers to the same target, the oldest one has ended.
+        if let Some((_, completion)) = self.requested.extract_if(.., |(target, _)| *target == to).next() {
+            completion.complete(if outcome == TransferOutcome::Done {
+                Outcome::Applied(())
+            } else {
+                Outcome::refused(RefusalReason::NotTransferred(outcome), leader)
+            });
+        }
+    }
+
+    /// Prepares to stop. Continue to drive the node until it [may stop](Self::may_stop).
+    pub(crate) fn begin_stop(&mut self, raw: &mut RawNode, contacts: &Contacts, context: &Context) {
+        if !self.is_stopping() {
+            self.stop_deadline = Some(context.now() + u64::from(context.options.stop_transfer_ticks));
+            if context.options.stop_transfer_ticks > 0 {
+                self.hand_over(HandOver::Stop, raw, contacts, context);
+            }
+        }
+    }
+
+    /// Transfers leadership, if this node has it and another voter is reachable.
+    pub(super) fn hand_over(
+        &mut self,
+        reason: HandOver,
+        raw: &mut RawNode,
+        contacts: &Contacts,
+        context: &Context,
+    ) {
+        let successors = contacts.successors(raw, context);
+        let successor = if reason == HandOver::Stop {
+            self.is_handing_over = false;
+            successors.iter().max_by_key(|(_, matched)| *matched)
+        } else {
+            // The successor may have the same problem, so try another one each time.
+            self.attempts += 1;
+            successors.get(self.attempts % successors.len().max(1))
+        };
+        let (Some(&(to, _)), logger) = (successor, context.logger()) else { return };
+        match (reason, raw.transfer_leader(to)) {
+            (HandOver::Stop, Ok(()) | Err(TransferError::InProgress { .. })) => {
+                info!(logger, # "election", "transferring leadership to {to} before this node stops");
+                self.is_handing_over = true;
+            }
+            (HandOver::DiskFull, Ok(())) => {
+                debug!(logger, "storage is full -> try to transfer leadership"; "to" => %to);
+            }
+            (HandOver::Stalled { ticks }, Ok(())) => warn!(
+                logger,
+                "the state machine has made no progress for {ticks} ticks -> transfer leadership to {to}; check its disk, \
+                 and whether a command takes this long"
+            ),
+            (_, Err(error)) => debug!(logger, "{error} -> do not transfer leadership"),
+        }
+    }
+
+    pub(crate) const fn is_stopping(&self) -> bool {
+        self.stop_deadline.is_some()
+    }
+
+    /// Returns whether a node that is stopping can stop now. `is_drained` says whether it has answered its clients.
+    pub(super) fn may_stop(&self, is_drained: bool, now: u64) -> bool {
+        self.stop_deadline.is_some_and(|deadline| now >= deadline || (is_drained && !self.is_handing_over))
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.requested.is_empty() && !self.is_stopping()
+    }
+}

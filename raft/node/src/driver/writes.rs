@@ -1,0 +1,193 @@
+//! The jobs for the writer, the `Ready`s that wait for them, and a storage that is full.
+//!
+//! While the storage is full, the node refuses commands, and checks for free space now and then. Reads, elections and changes
+//! of membership go on.
+
+use std::{collections::VecDeque, io, sync::Arc};
+
+use super::context::Context;
+use crate::{
+    consensus::{HardState, RawNode, Ready},
+    health::{Kind, raise},
+    util::resource_errors::lacks_descriptor,
+    writer::{WriteJob, WriteReport},
+};
+
+/// The maximum number of ticks between two attempts to free space. Each attempt may write as much as a whole segment of
+/// the log.
+const WAIT_MAX: u64 = 64;
+
+#[derive(Default)]
+pub(crate) struct Writes {
+    /// The next jobs for the writer, in their order.
+    pub(crate) jobs: Vec<WriteJob>,
+    /// The numbers of the `Ready`s that are being written, oldest first. Each says whether it contains anything that must be
+    /// durable. If not, it only has to wait for those before it.
+    pub(super) pending: VecDeque<(u64, bool)>,
+    /// The number of the last `Ready` that is durable.
+    pub(crate) persisted: u64,
+    /// A commit index that need not be durable. It is written together with the next write that must be.
+    unwritten: Option<HardState>,
+    /// Whether a write of only the commit index is postponed, because it would wake another thread.
+    pub(super) defers_commit_writes: bool,
+    /// See [`Overrides::syncs_commit_index`](crate::overrides::Overrides::syncs_commit_index).
+    syncs_commit_index: bool,
+    /// `None` while there is room.
+    out_of_space: Option<OutOfSpace>,
+}
+
+struct OutOfSpace {
+    /// The reason from the writer's last report.
+    reason: Arc<io::Error>,
+    /// The number of attempts to free space.
+    attempts: usize,
+    /// The tick of the next attempt, and the wait before it.
+    next_attempt: u64,
+    wait: u64,
+}
+
+impl Writes {
+    pub(super) fn new(defers_commit_writes: bool, syncs_commit_index: bool) -> Self {
+        Self { defers_commit_writes, syncs_commit_index, ..Self::default() }
+    }
+
+    /// Has the writer write the snapshot, the entries and the hard state of `ready`.
+    pub(crate) fn write(&mut self, mut ready: Box<Ready>) {
+        debug_assert!(
+            self.pending.back().map_or(self.persisted, |(last, _)| *last) < ready.number,
+            "Readys come in the order of their numbers"
+        );
+        match self.pending.back_mut() {
+            // Both wait for the same write. So memory does not grow while a disk is full or slow.
+            Some((last, false)) if !ready.must_sync => *last = ready.number,
+            Some(_) | None => self.pending.push_back((ready.number, ready.must_sync)),
+        }
+        ready.hard_state = ready.hard_state.or(self.unwritten.take());
+        // Nothing waits for this sync.
+        ready.must_sync |= self.syncs_commit_index && ready.hard_state.is_some();
+        if ready.must_sync || (ready.hard_state.is_some() && !self.defers_commit_writes) {
+            self.jobs.push(WriteJob::Write(ready));
+        } else {
+            self.unwritten = ready.hard_state;
+        }
+    }
+
+    /// Has the writer install a snapshot. The latest commit index must be durable before that.
+    pub(super) fn compact(&mut self, job: WriteJob) {
+        if let Some(hard_state) = self.unwritten.take() {
+            let ready = Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() };
+            self.jobs.push(WriteJob::Write(Box::new(ready)));
+        }
+        self.jobs.push(job);
+    }
+
+    /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable. Returns the
+    /// number of the last one.
+    pub(crate) fn take_persisted(&mut self, written: u64) -> Option<u64> {
+        let done =
+            self.pending.iter().take_while(|(number, must_sync)| *number <= written || !must_sync).count();
+        (self.persisted, _) = self.pending.drain(..done).next_back()?;
+        Some(self.persisted)
+    }
+
+    /// Counts what the writer has reported, and records whether the storage is full.
+    pub(crate) fn on_report(&mut self, report: &mut WriteReport, raw: &mut RawNode, context: &mut Context) {
+        context.counters.readys_written += report.readys;
+        context.counters.entries_written += report.entries;
+        context.counters.syncs += report.syncs;
+        if let Some(reason) = report.shortage.take() {
+            raw.set_storage_full(true);
+            let first = OutOfSpace { reason: Arc::clone(&reason), attempts: 0, next_attempt: 0, wait: 0 };
+            let full = self.out_of_space.get_or_insert(first);
+            full.reason = reason;
+            full.warn(context);
+        } else if self.out_of_space.take().is_some() {
+            raw.set_storage_full(false);
+            context.conditions.clear(Kind::DiskFull);
+        }
+    }
+
+    /// Has the writer look for free space, if that is due in this tick. Returns the number of the attempt. Each wait is twice
+    /// as long as the one before.
+    pub(super) fn retry_if_full(&mut self, context: &Context) -> Option<usize> {
+        let full = self.out_of_space.as_mut().filter(|full| context.now() >= full.next_attempt)?;
+        full.attempts += 1;
+        full.wait = (2 * full.wait).clamp(1, WAIT_MAX);
+        full.next_attempt = context.now() + full.wait;
+        full.warn(context);
+        self.jobs.push(WriteJob::ReclaimSpace);
+        Some(full.attempts)
+    }
+
+    /// Returns how many `Ready`s are waiting.
+    pub(super) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.out_of_space.is_some()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty() && self.jobs.is_empty() && !self.is_full()
+    }
+}
+
+impl OutOfSpace {
+    fn warn(&self, context: &Context) {
+        let (conditions, error) = (&context.conditions, &self.reason);
+        if lacks_descriptor(error) {
+            raise!(
+                conditions,
+                Kind::DiskFull,
+                "this process has no free file descriptor, so this node refuses commands: raise `ulimit -n`, or close \
+                 some files ({error})"
+            );
+        } else {
+            raise!(
+                conditions,
+                Kind::DiskFull,
+                "the disk is full, so this node refuses commands: free some space ({error})"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ready(number: u64, must_sync: bool) -> Box<Ready> {
+        Box::new(Ready { number, must_sync, ..Ready::default() })
+    }
+
+    fn writes(readys: &[(u64, bool)]) -> Writes {
+        let mut writes = Writes::default();
+        readys.iter().for_each(|(number, must_sync)| writes.write(ready(*number, *must_sync)));
+        writes
+    }
+
+    #[test]
+    fn what_need_not_be_durable_waits_only_for_what_must() {
+        let mut writes = writes(&[(1, false), (2, true), (3, false), (4, true), (5, false)]);
+        assert_eq!(writes.take_persisted(0), Some(1));
+        assert_eq!(writes.take_persisted(1), None);
+        assert_eq!(writes.take_persisted(2), Some(3));
+        assert_eq!(writes.take_persisted(4), Some(5));
+    }
+
+    #[test]
+    fn readys_that_wait_for_the_same_write_are_kept_once() {
+        let mut writes = writes(&[(1, true)]);
+        (2..100).for_each(|number| writes.write(ready(number, false)));
+        assert_eq!(writes.len(), 2);
+        assert_eq!(writes.take_persisted(1), Some(99));
+    }
+
+    #[test]
+    fn one_report_may_be_of_several() {
+        let mut writes = writes(&[(1, true), (2, true), (4, true)]);
+        assert_eq!(writes.take_persisted(3), Some(2));
+        assert_eq!(writes.len(), 1);
+    }
+}

@@ -1,0 +1,121 @@
+//! What the channel of a main loop carries, and the end at which other threads send it.
+
+use std::time::Duration;
+
+use super::{
+    applier::ApplyReport,
+    driver::{membership::MembershipChange, proposals::Proposal, reads::Read, snapshots::SnapshotMade},
+    error::StopReason,
+    quiesce::QuiesceSignal,
+    request::{
+        outcome::{Outcome, RefusalReason},
+        ticket::Completion,
+    },
+    running_node::RunningNode,
+    writer::WriteReport,
+};
+use crate::{
+    consensus::{Envelope, LogIndex, Message, NodeId, SnapshotStatus},
+    env::channel::Sender,
+};
+
+/// Identifies a node among those of its host.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub(crate) struct NodeKey(pub(super) u64);
+
+/// An event for one node of a loop.
+///
+/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first two kinds check a
+/// [limit](super::shared::QueueLimit) first. The others only come in answer to the loop, or from the node's owner.
+pub(crate) enum Event {
+    Request(Request),
+    Peer(PeerEvent),
+    Written(WriteReport),
+    Applied(Box<ApplyReport>),
+    Control(Control),
+    Start(Box<RunningNode>),
+    /// Stop at once, because the owner wants it or because a part of the node has failed.
+    Stop(StopReason),
+    /// The host was dropped, so no more nodes will start.
+    Close,
+}
+
+/// The requests of clients: see the methods of [`Handle`](crate::Handle).
+pub(crate) enum Request {
+    Propose(Proposal),
+    Read(Read),
+    ChangeMembership(Box<MembershipChange>),
+    TransferLeader(NodeId, Completion<()>),
+    Pause(Duration, Completion<LogIndex>),
+}
+
+/// Events from the transport: see [`Inbox`](crate::transport::Inbox). Any of them may be lost.
+pub(crate) enum PeerEvent {
+    Message(Envelope),
+    Unreachable(NodeId),
+    Down(NodeId),
+    Snapshot(NodeId, SnapshotStatus),
+}
+
+/// Rare events that must not be lost.
+pub(crate) enum Control {
+    /// Start an election now.
+    Campaign,
+    SnapshotMade(Box<SnapshotMade>),
+    /// The shared log has to keep old files only because of this node.
+    CompactionNeeded,
+    /// See [`Handle::discard_log`](crate::Handle::discard_log).
+    DiscardLog {
+        last: LogIndex,
+        is_first: bool,
+        completion: Completion<bool>,
+    },
+    /// A signal from the server's failure detector.
+    Quiesce(QuiesceSignal),
+    /// Transfer leadership if this node is the leader, and then stop.
+    TransferAndStop,
+}
+
+impl PeerEvent {
+    /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not report this again.
+    pub(super) const fn is_sent_once(&self) -> bool {
+        match self {
+            Self::Message(envelope) => matches!(envelope.message, Message::SnapshotRequest { .. }),
+            Self::Snapshot(_, status) => !matches!(status, SnapshotStatus::InProgress),
+            Self::Down(_) => true,
+            Self::Unreachable(_) => false,
+        }
+    }
+}
+
+impl Request {
+    /// Refuses the request: tells its client that it has had no effect and never will.
+    pub(crate) fn refuse(self, reason: RefusalReason, leader: Option<NodeId>) {
+        match self {
+            Self::Propose(Proposal { waiter, .. }) | Self::Read(Read { waiter, .. }) => {
+                waiter.fail(Outcome::refused(reason, leader));
+            }
+            Self::ChangeMembership(change) => change.completion.complete(Outcome::refused(reason, leader)),
+            Self::TransferLeader(_, completion) => completion.complete(Outcome::refused(reason, leader)),
+            Self::Pause(_, completion) => completion.complete(Outcome::refused(reason, leader)),
+        }
+    }
+}
+
+/// Sends events for one node to its loop.
+#[derive(Clone)]
+pub(crate) struct LoopSender {
+    pub(crate) node: NodeKey,
+    pub(super) events: Sender<(NodeKey, Event)>,
+}
+
+impl LoopSender {
+    /// Sends an event. If the node has stopped, it is dropped, which refuses a request.
+    pub(crate) fn send(&self, event: Event) {
+        let _has_ended = self.events.send((self.node, event));
+    }
+
+    pub(crate) fn control(&self, control: Control) {
+        self.send(Event::Control(control));
+    }
+}

@@ -1,0 +1,355 @@
+//! The handle with which clients and transports reach a running node.
+
+mod membership;
+pub(crate) mod status_changes;
+
+use std::{any::Any, fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use self::status_changes::StatusChanges;
+use super::{
+    applier::activity::Call,
+    driver::{proposals::Proposal, reads::Read, snapshots::Export},
+    error::StopReason,
+    event::{Control, Event, PeerEvent, Request},
+    leadership::LeadershipChanges,
+    node_metrics::{NodeMetrics, RequestMetrics, Totals},
+    quiesce::QuiesceSignal,
+    request::{
+        batch::{Outcomes, Waiter},
+        consistency::Consistency,
+        outcome::{Outcome, RefusalReason},
+        ticket::{Completion, Ticket},
+    },
+    shared::Shared,
+    status::NodeStatus,
+};
+use crate::{
+    consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
+    env::Instant,
+    metrics::{MetricSource, Metrics, Page},
+    state_machine::StateMachine,
+    transport::Inbox,
+};
+
+/// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to the same
+/// node.
+///
+/// No method blocks, except for those that take a timeout. A request returns a [`Ticket`] for its outcome.
+pub struct Handle<S> {
+    pub(super) shared: Arc<Shared>,
+    state_machine: PhantomData<fn(S)>,
+}
+
+impl<S: StateMachine> Handle<S> {
+    /// Proposes a command. A follower forwards it to the leader.
+    ///
+    /// If no leader is known, the command is refused at once or waits for a leader, depending on
+    /// [`Options::request_timeout`](crate::Options::request_timeout). While the leader stays the
+    /// same, the commands of one caller are applied in the order in which they were proposed.
+    pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
+        self.propose_batch(vec![command.into()], None, Outcomes::only)
+    }
+
+    /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to all of
+    /// them.
+    ///
+    /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the commands or
+    /// none. If it loses its leadership after that, it is possible that only the first ones are applied: see
+    /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied).
+    pub fn propose_all<C: Into<Bytes>>(
+        &self,
+        commands: impl IntoIterator<Item = C>,
+    ) -> Ticket<Vec<S::Response>> {
+        self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
+    }
+
+    /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to another leader.
+    /// If this node does not lead `term`, the command is refused with [`TermNotLed`](RefusalReason::TermNotLed), and
+    /// does not get into any log.
+    ///
+    /// Use this in a service whose leader reads the state and decides on commands from it, such as a scheduler. After
+    /// it has read the state, another node may become the leader for a while and change the state, and then this node
+    /// may become the leader again. Its command would then be based on an old state. So note the term first, then read,
+    /// and then propose the command in that term:
+    ///
+    /// ```
+    /// # use quorate_node::{Handle, Outcome, StateMachine, Ticket};
+    /// # fn example<S: StateMachine<Query = (), Answer = u64>>(handle: &Handle<S>) -> Option<Ticket<S::Response>> {
+    /// let term = handle.status().core.hard_state.term;
+    /// let Ok(Outcome::Applied(count)) = handle.query(()).wait(std::time::Duration::from_secs(1)) else {
+    ///     return None; // no leader has answered in time
+    /// };
+    /// let ticket = handle.propose_in_term(term, (count + 1).to_string());
+    /// # Some(ticket)
+    /// # }
+    /// ```
+    ///
+    /// This protects against other leaders, but not against other clients: their commands may still be applied in
+    /// between during the same term. If that can happen, include the expected state in the command, and have the state
+    /// machine compare it.
+    pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
+        self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
+    }
+
+    /// Queries the state machine. The query is linearizable: the answer includes the effect of every command that any
+    /// client knew to be applied before this call. Nothing is written to the log.
+    ///
+    /// If there is no leader, the query waits for one, at most for
+    /// [`Options::request_timeout`](crate::Options::request_timeout).
+    pub fn query(&self, query: S::Query) -> Ticket<S::Answer> {
+        self.query_at(query, Consistency::Linearizable)
+    }
+
+    /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
+    pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
+        self.query_any(query, consistency)
+    }
+}
+
+impl<S> Handle<S> {
+    pub(super) const fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, state_machine: PhantomData }
+    }
+
+    /// Copies the whole state, for example for a backup. The copy includes the effect of every command that any client
+    /// knew to be applied before this call. This works on followers too.
+    ///
+    /// For the node, this is as expensive as beginning a snapshot ([`StateMachine::snapshot`]). It writes nothing to
+    /// its disk, and does not change its log. The caller's thread [writes](Export::write) the copy.
+    pub fn export(&self) -> Ticket<Export> {
+        self.export_at(Consistency::Linearizable)
+    }
+
+    /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
+    /// has become the leader. If it has not within an election timeout, the transfer [has
+    /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile.
+    pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
+        self.request(|completion| Request::TransferLeader(to, completion))
+    }
+
+    /// Makes the node start an election now, without waiting for its timer. [`status`](Self::status) shows whether it
+    /// has won.
+    pub fn campaign(&self) {
+        self.shared.to_loop.control(Control::Campaign);
+    }
+
+    /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the membership
+    /// changes.
+    #[must_use]
+    pub fn status(&self) -> NodeStatus {
+        self.shared.status()
+    }
+
+    /// Returns an iterator over the status of the node, with a new item whenever something important has changed: see
+    /// [`StatusChanges`].
+    #[must_use]
+    pub fn status_changes(&self) -> StatusChanges {
+        StatusChanges { node: Arc::clone(&self.shared), last: None }
+    }
+
+    /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader. Use it
+    /// for work that only one node may do at a time, such as running a scheduler or writing to a shared disk. See
+    /// [`LeadershipChanges`].
+    ///
+    /// After the first call, this node sends heartbeats in every tick while it is the leader, to confirm that it still
+    /// is.
+    #[must_use]
+    pub fn leadership(&self) -> LeadershipChanges {
+        let changes = LeadershipChanges::new(&self.shared);
+        // A quiesced leader sends no heartbeats, so it would have no guard.
+        self.shared.to_loop.control(Control::Quiesce(QuiesceSignal::WakeUp));
+        changes
+    }
+
+    /// Returns the node's metrics, which can be rendered for Prometheus. Other parts of the program can add their own
+    /// metrics to them.
+    #[must_use]
+    pub fn metrics(&self) -> Metrics {
+        let added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
+        Metrics::new(self.shared.id, Arc::new(Handle::<()>::new(Arc::clone(&self.shared))), added)
+    }
+
+    /// Returns the reason why the node has stopped, or `None` while it is running.
+    #[must_use]
+    pub fn stop_reason(&self) -> Option<StopReason> {
+        self.shared.stop_reason()
+    }
+
+    /// `T` must be the type of the state machine's responses.
+    #[doc(hidden)]
+    pub fn propose_batch<T: Send + 'static, R: Send + 'static>(
+        &self,
+        commands: Vec<Bytes>,
+        term: Option<Term>,
+        convert: fn(Outcomes<T>) -> Outcome<R>,
+    ) -> Ticket<R> {
+        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
+        // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
+        // can do that in parallel.
+        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
+        match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
+            Some(request) if is_known => self.shared.request(request),
+            Some(request) => self.shared.refuse(request, RefusalReason::UnknownCommand),
+            None => {}
+        }
+        ticket
+    }
+
+    /// `T` must be the type of the answers of the state machine, and `query` one of its queries.
+    #[doc(hidden)]
+    pub fn query_any<T: Send + 'static>(
+        &self,
+        query: impl Any + Send,
+        consistency: Consistency,
+    ) -> Ticket<T> {
+        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
+        if let Some(waiter) = waiter {
+            self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
+        }
+        ticket
+    }
+
+    /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once, and has no waiter.
+    fn waiter<T: Send + 'static, R: Send + 'static>(
+        &self,
+        count: usize,
+        kind: fn(&NodeMetrics) -> &RequestMetrics,
+        convert: fn(Outcomes<T>) -> Outcome<R>,
+    ) -> (Option<Waiter>, Ticket<R>) {
+        let ((completion, ticket), metrics, begin) =
+            (self.ticket(), Arc::clone(&self.shared.metrics), Instant::now());
+        if count == 0 {
+            completion.complete(convert(Outcomes::new(0)));
+            return (None, ticket);
+        }
+        let waiter = Waiter::new(count, move |outcomes| {
+            kind(&metrics).record(&outcomes.combined(), begin.elapsed(), count);
+            completion.fill(convert(outcomes))
+        });
+        (Some(waiter), ticket)
+    }
+
+    fn request<T>(&self, request: impl FnOnce(Completion<T>) -> Request) -> Ticket<T> {
+        let (completion, ticket) = self.ticket();
+        self.shared.request(request(completion));
+        ticket
+    }
+}
+
+/// What a server needs from its nodes.
+#[doc(hidden)]
+impl<S> Handle<S> {
+    pub fn id(&self) -> NodeId {
+        self.shared.id
+    }
+
+    /// Like [`export`](Self::export). `consistency` says how current the copy must be.
+    pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
+        let (completion, ticket) = self.ticket();
+        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
+        self.shared.request(Request::Read(Read { query: None, consistency, waiter }));
+        ticket
+    }
+
+    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index after the
+    /// earlier commands.
+    pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
+        self.request(|completion| Request::Pause(time, completion))
+    }
+
+    /// Returns whether the stored snapshot contains the entries up to `last`. If this `is_first`, the node makes such a
+    /// snapshot, and removes these entries from its log.
+    pub fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
+        let (completion, ticket) = self.ticket();
+        self.shared.to_loop.control(Control::DiscardLog { last, is_first, completion });
+        ticket
+    }
+
+    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
+    /// call do not depend on later entries.
+    pub fn last_applied(&self) -> LogIndex {
+        self.shared.activity.last_applied()
+    }
+
+    /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
+    pub fn current_call(&self) -> Option<(Call, u64)> {
+        self.shared.activity.current()
+    }
+
+    /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that its applier or a
+    /// main loop makes. If it waited for the node, it would wait for itself.
+    pub fn would_deadlock(&self) -> bool {
+        self.shared.activity.role().needs_this_thread()
+    }
+
+    fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
+        Completion::ticket_of(self.shared.activity.role())
+    }
+
+    /// Returns whether the node is quiesced, and has neither failed nor stopped.
+    pub fn is_idle(&self) -> bool {
+        self.shared.is_idle()
+    }
+
+    /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
+    pub fn describe_host(&self, page: &mut Page<'_>) {
+        self.shared.metrics.describe(page);
+    }
+
+    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::Host) together.
+    pub fn totals(&self) -> Totals {
+        self.shared.metrics.totals()
+    }
+
+    /// Tells the node to transfer its leadership and then stop, without waiting for it. A server uses this to stop many
+    /// nodes at the same time.
+    pub fn begin_stop(&self) {
+        self.shared.to_loop.control(Control::TransferAndStop);
+    }
+
+    /// Stops the node for this reason.
+    pub fn fail(&self, reason: StopReason) {
+        self.shared.to_loop.send(Event::Stop(reason));
+    }
+}
+
+/// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none of the reports.
+/// Snapshots, the ends of their transfers, and reports of a server that is down have room of their own.
+impl<S: 'static> Inbox for Handle<S> {
+    fn deliver(&self, envelope: Envelope) {
+        self.shared.deliver(PeerEvent::Message(envelope));
+    }
+
+    fn report_unreachable(&self, node: NodeId) {
+        self.shared.deliver(PeerEvent::Unreachable(node));
+    }
+
+    fn report_down(&self, server: NodeId) {
+        self.shared.deliver(PeerEvent::Down(server));
+    }
+
+    fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
+        self.shared.deliver(PeerEvent::Snapshot(node, status));
+    }
+}
+
+impl<S: 'static> MetricSource for Handle<S> {
+    fn describe(&self, page: &mut Page<'_>) {
+        self.status().describe(page);
+        self.describe_host(page);
+    }
+}
+
+impl<S> Clone for Handle<S> {
+    fn clone(&self) -> Self {
+        Self::new(Arc::clone(&self.shared))
+    }
+}
+
+impl<S> fmt::Debug for Handle<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle").field("status", &self.status()).finish()
+    }
+}

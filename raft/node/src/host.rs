@@ -1,0 +1,294 @@
+//! The threads and limits that the nodes of one server share.
+
+use std::{
+    fmt, io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use slog::{Logger, o};
+
+use super::{
+    applier::machine::Machine,
+    applier_pool::{ApplierPool, ApplyTask},
+    clock::{Clock as _, SystemClock, Ticker},
+    commit_notices::CommitNotices,
+    driver::{Driver, memory_budget::MemoryBudget},
+    error::{Part, StartError},
+    event::{Control, Event, LoopSender, NodeKey},
+    main_loop::MainLoop,
+    node::{Node, Threads},
+    node_metrics::NodeMetrics,
+    options::Options,
+    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
+    running_node::{RunningNode, SnapshotThreads, Writing},
+    shared::Shared,
+    thread_role::{THREAD_ROLE, ThreadRole},
+    validate::check_settings,
+    writer::Writer,
+    writer_thread::WriterThread,
+};
+use crate::{
+    consensus::{Config, Storage as _, StorageWriter, Term},
+    env::{
+        channel::{Sender, unbounded},
+        thread,
+    },
+    group::GroupId,
+    health::Conditions,
+    logging,
+    overrides::Overrides,
+    state_machine::StateMachine,
+    transport::{Transport, heartbeat::HeartbeatTransport},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+};
+
+/// Runs many nodes with few threads: some main loops, one writer, and a pool that calls the state machines. Each node stays on
+/// one loop. Clones refer to the same host. Its threads end with the last clone and the last node.
+///
+/// The writer thread works in rounds. It passes all waiting writes to the storages of their nodes, and then makes them
+/// durable. If the storages are parts of one log, one flush of the disk is enough for all nodes. If each node has its
+/// own log, the thread flushes one log after another, so each node waits for the others. It is better to
+/// [start](crate::Node::start) such nodes without a host.
+///
+/// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a server with
+/// many groups does not run out of memory when it loses its quorum. Beyond that, they refuse commands as
+/// [`Busy`](super::RefusalReason::Busy). A leader without uncommitted commands may always accept one, so that busy groups
+/// do not block quiet ones.
+///
+/// The metrics of all nodes are combined: [`Handle::metrics`](super::Handle::metrics) of each node shows the durations
+/// and sizes of all of them.
+///
+/// ```
+/// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
+/// # use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, SnapshotWriter}};
+/// # struct Counter;
+/// # impl StateMachine for Counter {
+/// #     type Response = ();
+/// #     type Query = ();
+/// #     type Answer = ();
+/// #     fn apply(&mut self, _: LogIndex, _: &bytes::Bytes) {}
+/// #     fn query(&self, (): ()) {}
+/// #     fn snapshot(&self) -> SnapshotWriter { Box::new(|_| Ok(())) }
+/// #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
+/// # }
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let host = Host::new(2)?;
+/// let mut nodes = Vec::new();
+/// for group in 0..100 {
+///     // Each node is a separate cluster with one member.
+///     let (config, storage) = (Config::new(NodeId(1), group), MemStorage::with_voters([NodeId(1)]));
+///     let transport = MemNetwork::new().transport(NodeId(1));
+///     let logger = slog::Logger::root(slog::Discard, slog::o!("group" => group));
+///     nodes.push(host.start(config, Options::default(), Counter, storage, transport, logger)?);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Host {
+    inner: Arc<Inner>,
+    heartbeat_thread: Option<Arc<HeartbeatThread>>,
+}
+
+struct Inner {
+    loops: Vec<Sender<(NodeKey, Event)>>,
+    writer: WriterThread,
+    /// The threads that write snapshots.
+    snapshots: Arc<BlockingPool>,
+    /// The number of nodes that were started.
+    started: AtomicU64,
+    clock: SystemClock,
+    metrics: Arc<NodeMetrics>,
+    budget: MemoryBudget,
+}
+
+/// The limit for the uncommitted commands of all nodes together, in bytes.
+const MAX_UNCOMMITTED_BYTES: usize = 512 << 20;
+/// The maximum number of snapshots that are made at the same time.
+const MAX_SNAPSHOTS: usize = 4;
+
+impl Host {
+    /// Starts a host with this number of main loops, but at least one. One loop is enough for hundreds of thousands of commands
+    /// each second.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    pub fn new(loops: usize) -> io::Result<Self> {
+        Self::named("quorate", loops, &Overrides::default())
+    }
+
+    /// Like [`new`](Self::new). The names of the threads begin with `name`.
+    #[doc(hidden)]
+    pub fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self> {
+        let (metrics, clock) = (Arc::new(NodeMetrics::new()), SystemClock::new());
+        let snapshots = BlockingPool::new(format!("{name}-snapshot"), MAX_SNAPSHOTS);
+        let writer =
+            WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
+        let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
+        let (budget, started) = (MemoryBudget::of(MAX_UNCOMMITTED_BYTES), AtomicU64::new(0));
+        let mut inner = Inner { loops: Vec::new(), writer, snapshots, started, clock, metrics, budget };
+        for _ in 0..loops.max(1) {
+            let (sender, events) = unbounded();
+            let main_loop = MainLoop::new(events, overrides.max_events_per_iteration, clock);
+            let (writer, appliers, metrics) =
+                (inner.writer.clone(), Arc::clone(&appliers), Arc::clone(&inner.metrics));
+            thread::spawn(format!("{name}-loop"), move || {
+                THREAD_ROLE.set(ThreadRole::Loop);
+                main_loop.run(&writer, &appliers, &metrics);
+            })?;
+            inner.loops.push(sender);
+        }
+        Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
+    }
+
+    /// Lets idle groups quiesce. This applies to nodes that are started after this call with a [sender of a
+    /// group](crate::transport::tcp::TcpTransport::sender_of) of this transport, except for [`GroupId::DEFAULT`].
+    ///
+    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member
+    /// of its group.
+    ///
+    /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other server in
+    /// every `heartbeat`, for all groups together. A server is considered dead if nothing has arrived from it for an
+    /// `election_timeout`. Set both to the same times as the nodes':
+    /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and [`election_ticks`](crate::consensus::Config::election_ticks). All
+    /// servers must call this. Otherwise the groups that they share do not quiesce.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    pub fn with_quiescence(
+        self,
+        transport: Option<&impl HeartbeatTransport>,
+        heartbeat: Duration,
+        election_timeout: Duration,
+    ) -> io::Result<Self> {
+        let heartbeat_thread =
+            HeartbeatThread::start(transport, self.inner.clock, heartbeat, election_timeout)?;
+        Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
+    }
+
+    /// Returns this host for nodes that never quiesce.
+    #[doc(hidden)]
+    pub fn without_quiescence(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
+    }
+
+    /// Starts a node with the state that is in `storage`.
+    ///
+    /// The transport must pass messages from peers to the node's [`Handle`](super::Handle). Until it does, the node
+    /// receives nothing.
+    ///
+    /// # Errors
+    /// [`StartError`] if the node cannot be started.
+    ///
+    /// # Panics
+    /// If the state machine panics while it is restored.
+    pub fn start<S: StateMachine>(
+        &self,
+        config: Config,
+        options: Options,
+        state_machine: S,
+        storage: impl StorageWriter + 'static,
+        transport: impl Transport + 'static,
+        logger: Logger,
+    ) -> Result<Node<S>, StartError> {
+        let conditions = Conditions::new(logging::non_blocking(logger));
+        let started = self.start_machine(config, options, state_machine, storage, transport, &conditions);
+        logging::flush();
+        let mut node = started?;
+        node.flushes_log = true;
+        Ok(node)
+    }
+
+    /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of conditions.
+    #[doc(hidden)]
+    pub fn start_machine<S: Machine>(
+        &self,
+        config: Config,
+        options: Options,
+        state_machine: S,
+        storage: impl StorageWriter + 'static,
+        transport: impl Transport + 'static,
+        conditions: &Conditions,
+    ) -> Result<Node<S>, StartError> {
+        let conditions = conditions.with_logger(conditions.logger().new(o!("node" => config.id.to_string())));
+        check_settings(&config, &options, transport.max_message_bytes())?;
+        if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
+            return Err(StartError::StorageLost { node: config.id });
+        }
+        let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
+        crate::env::observe(transport.group().0, &mut driver.raw);
+        let (inner, to_loop) = (&self.inner, self.next_sender());
+        driver.proposals.budget = inner.budget.share();
+        let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
+        let [in_loop, applying, writing, snapshotting] = [(); 4].map(|()| LatchGuard::new());
+        let applier = ApplyTask::new(applier, Arc::clone(&shared), applying.0);
+        let parts =
+            [(Part::StateMachine, applying.1), (Part::Storage, writing.1), (Part::Snapshot, snapshotting.1)];
+        let options = &driver.context.options;
+        let timeouts =
+            (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
+        let threads =
+            Threads { main_loop: in_loop.1, others: parts, applier: Arc::clone(&applier), timeouts };
+        // On a server, this group has the metadata, without which no other group can be found.
+        let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::DEFAULT);
+        let registration = detector.map(|thread| thread.register(transport.group(), to_loop.clone()));
+        to_loop.send(Event::Start(Box::new(RunningNode {
+            shared: Arc::clone(&shared),
+            transport: Box::new(transport),
+            writer: self.writing(storage, &to_loop, writing.0),
+            applier,
+            snapshots: SnapshotThreads {
+                pool: Arc::clone(&inner.snapshots),
+                latest: None,
+                alive: Arc::new(snapshotting.0),
+            },
+            notices: CommitNotices::default(),
+            quiescence: Quiescence::new(registration),
+            ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
+            driver,
+            timer: None,
+            is_flush_due: false,
+            _alive: in_loop.0,
+        })));
+        Ok(Node::new(shared, threads, self.clone()))
+    }
+
+    /// Chooses the loop of a new node.
+    #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
+    fn next_sender(&self) -> LoopSender {
+        let (loops, number) = (&self.inner.loops, self.inner.started.fetch_add(1, Ordering::Relaxed));
+        LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
+    }
+
+    fn writing(
+        &self,
+        mut storage: impl StorageWriter + 'static,
+        to_loop: &LoopSender,
+        alive: LatchGuard,
+    ) -> Writing {
+        let sender = to_loop.clone();
+        storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
+        if storage.waits_for_device() {
+            Writing::OnThread(self.inner.writer.task(Box::new(Writer::new(storage)), to_loop.clone(), alive))
+        } else {
+            Writing::InLine(Box::new(Writer::new(storage)))
+        }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        self.loops.iter().for_each(|events| _ = events.send((NodeKey::default(), Event::Close)));
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,150 @@
+//! Lets threads wait until this node becomes the leader, or stops being the leader.
+
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
+
+use super::{FencingToken, LeadershipGuard};
+use crate::{
+    clock::{Clock as _, SystemClock},
+    guard::SharedGuard,
+    shared::Shared,
+};
+
+/// An iterator that reports when this node becomes the leader, and when it stops being the leader.
+/// [`Handle::leadership`] creates one.
+///
+/// [`next`](Iterator::next) blocks until the next change, and returns `None` when the node has stopped. Starts and ends
+/// always alternate. A program that calls it rarely may miss a start together with its end, but never only one of them.
+///
+/// A leader that cannot reach a majority for a moment loses its guard. If no other leader is elected meanwhile, it then
+/// gets a new guard with the same token.
+///
+/// ```
+/// # use quorate_node::{Handle, StateMachine, leadership::LeadershipChange};
+/// # fn example<S: StateMachine>(handle: &Handle<S>) {
+/// for change in handle.leadership() {
+///     match change {
+///         LeadershipChange::Started(guard) => println!("start the scheduler with token {}", guard.token()),
+///         LeadershipChange::Ended(token) => println!("stop the scheduler with token {token}"),
+///     }
+/// }
+/// # }
+/// ```
+///
+/// A thread receives `Ended` only when it asks for the next change. If the same thread does the leader's work, it must
+/// check the [guard](LeadershipGuard) between its steps. Otherwise it does not notice the end in time.
+///
+/// [`Handle::leadership`]: crate::Handle::leadership
+pub struct LeadershipChanges {
+    node: Arc<Shared>,
+    /// The guard whose start was reported last, until its end is reported. So starts and ends alternate.
+    held: Option<Arc<SharedGuard>>,
+}
+
+/// This node has become the leader, or is not the leader any more.
+#[derive(Clone, Debug)]
+pub enum LeadershipChange {
+    /// This node may act as the leader while the guard is held.
+    Started(LeadershipGuard),
+    /// The guard with this token has ended.
+    Ended(FencingToken),
+}
+
+impl LeadershipChanges {
+    pub(crate) fn new(node: &Arc<Shared>) -> Self {
+        node.want_guard();
+        Self { node: Arc::clone(node), held: None }
+    }
+
+    /// Returns the next change if there is one already. Does not block.
+    pub fn try_next(&mut self) -> Option<LeadershipChange> {
+        next_change(&mut self.held, self.node.guard(), self.node.clock, self.node.clock.now())
+    }
+
+    /// Returns whether there will be no more changes.
+    #[doc(hidden)]
+    pub fn has_ended(&self) -> bool {
+        self.held.is_none() && self.node.stop_reason().is_some()
+    }
+}
+
+impl Iterator for LeadershipChanges {
+    type Item = LeadershipChange;
+
+    fn next(&mut self) -> Option<LeadershipChange> {
+        let node = Arc::clone(&self.node);
+        node.notifier.wait_for(|| {
+            if let Some(change) = self.try_next() {
+                return ControlFlow::Break(Some(change));
+            }
+            match &self.held {
+                // No notification is sent when a guard expires. So wait only until that time.
+                Some(held) => {
+                    let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.node.clock };
+                    ControlFlow::Continue(guard.time_left())
+                }
+                None if node.stop_reason().is_some() => ControlFlow::Break(None),
+                None => ControlFlow::Continue(Duration::MAX),
+            }
+        })
+    }
+}
+
+/// Returns the end of the guard that is `held`, or the start of the `latest` one if none is held.
+fn next_change(
+    held: &mut Option<Arc<SharedGuard>>,
+    latest: Option<Arc<SharedGuard>>,
+    clock: SystemClock,
+    now: Duration,
+) -> Option<LeadershipChange> {
+    if held.is_some() {
+        return held
+            .take_if(|guard| !guard.is_held_at(now))
+            .map(|ended| LeadershipChange::Ended(ended.token()));
+    }
+    *held = latest.filter(|guard| guard.is_held_at(now));
+    held.clone().map(|shared| LeadershipChange::Started(LeadershipGuard { shared, clock }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn guard(term: u64, until: Duration) -> Arc<SharedGuard> {
+        Arc::new(SharedGuard::new(FencingToken::from((0, term)), until))
+    }
+
+    fn told(held: &mut Option<Arc<SharedGuard>>, latest: &Arc<SharedGuard>, now: Duration) -> String {
+        match next_change(held, Some(Arc::clone(latest)), SystemClock::new(), now) {
+            Some(LeadershipChange::Started(guard)) => format!("started {}", guard.token()),
+            Some(LeadershipChange::Ended(token)) => format!("ended {token}"),
+            None => "nothing".to_owned(),
+        }
+    }
+
+    #[test]
+    fn a_slow_reader_is_told_of_the_end_before_the_next_start() {
+        let (first, missed, latest) = (guard(1, SECOND), guard(5, SECOND * 3), guard(8, SECOND * 9));
+        let mut held = None;
+        assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");
+        missed.end();
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "ended 0-1");
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "started 0-8");
+        assert_eq!(told(&mut held, &latest, SECOND * 4), "nothing");
+    }
+
+    #[test]
+    fn two_leaderships_with_the_same_token_are_told_apart() {
+        let (first, second) = (guard(1, SECOND), guard(1, SECOND * 5));
+        let mut held = None;
+        assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");
+        assert_eq!(told(&mut held, &second, SECOND * 2), "ended 0-1");
+        assert_eq!(told(&mut held, &second, SECOND * 2), "started 0-1");
+    }
+
+    #[test]
+    fn a_guard_that_has_ended_already_never_starts() {
+        assert_eq!(told(&mut None, &guard(1, SECOND), SECOND), "nothing");
+    }
+}

@@ -1,0 +1,376 @@
+//! Single iterations of the loop, at times that the test sets.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use slog::{Discard, Logger, o};
+
+use super::*;
+use crate::{
+    Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+    applier::ApplyJob,
+    applier_pool::ApplyTask,
+    clock::{SystemClock, Ticker},
+    commit_notices::CommitNotices,
+    consensus::{
+        Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId, Snapshot, StateRole,
+        Term,
+    },
+    env::channel::unbounded,
+    event::LoopSender,
+    health::Conditions,
+    quiesce::node::Quiescence,
+    running_node::{SnapshotThreads, Writing},
+    shared::Shared,
+    tests::Journal,
+    transport::{Inbox as _, Transport},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    writer::Writer,
+};
+
+mod leases;
+mod notices;
+
+/// A clock that the test moves.
+pub(crate) struct ManualClock {
+    pub(crate) now: Cell<Duration>,
+    /// A pause of the process that begins after the next call of `now`.
+    pause: Cell<Duration>,
+}
+
+impl ManualClock {
+    fn pass(&self, time: Duration) {
+        self.now.set(self.now.get() + time);
+    }
+}
+
+impl Clock for ManualClock {
+    fn now(&self) -> Duration {
+        let now = self.now.get();
+        self.pass(self.pause.take());
+        now
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Sent(pub(crate) Arc<Mutex<Vec<Envelope>>>);
+
+impl Sent {
+    fn count(&self, name: &str) -> usize {
+        self.0.lock().iter().filter(|envelope| envelope.message.name() == name).count()
+    }
+}
+
+impl Transport for Sent {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        self.0.lock().append(messages);
+    }
+}
+
+/// A loop with one node, which the test runs. It also runs the applier.
+pub(crate) struct Bench {
+    main_loop: MainLoop<ManualClock>,
+    pub(crate) handle: Handle<Journal>,
+    pub(crate) sent: Sent,
+}
+
+const KEY: NodeKey = NodeKey(0);
+/// The number of requests in an iteration, and of other events.
+const LIMIT: usize = 10;
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+
+impl Bench {
+    /// Creates node 1 of a cluster with `size` nodes.
+    fn new(size: u64) -> Self {
+        Self::with_config(size, Config::new(NodeId(1), 1))
+    }
+
+    fn with_config(size: u64, config: Config) -> Self {
+        Self::with_options(size, config, &Options::default())
+    }
+
+    fn with_options(size: u64, config: Config, options: &Options) -> Self {
+        let options = Options { tick: TICK, ..options.clone() };
+        Self::open(config, &options, MemStorage::with_voters((1..=size).map(NodeId)), Duration::ZERO)
+    }
+
+    /// Starts a node at the time `now`.
+    pub(crate) fn open(config: Config, options: &Options, storage: MemStorage, now: Duration) -> Self {
+        let conditions = Conditions::new(Logger::root(Discard, o!()));
+        let (driver, applier) =
+            Driver::open(config, options.clone(), Journal::default(), &storage, conditions).unwrap();
+        let ((events, receiver), sent, alive) = (unbounded(), Sent::default(), || LatchGuard::new().0);
+        let to_loop = LoopSender { node: KEY, events };
+        let shared =
+            Arc::new(Shared::new(&driver, to_loop, SystemClock::new(), Arc::new(NodeMetrics::new())));
+        let node = RunningNode {
+            driver,
+            shared: Arc::clone(&shared),
+            transport: Box::new(sent.clone()),
+            writer: Writing::InLine(Box::new(Writer::new(storage))),
+            applier: ApplyTask::new(applier, Arc::clone(&shared), alive()),
+            snapshots: SnapshotThreads {
+                pool: BlockingPool::new("test".to_owned(), 1),
+                latest: None,
+                alive: Arc::new(alive()),
+            },
+            notices: CommitNotices::default(),
+            quiescence: Quiescence::default(),
+            ticker: Ticker::new(options.tick, now),
+            timer: None,
+            is_flush_due: false,
+            _alive: alive(),
+        };
+        let mut main_loop =
+            MainLoop::new(receiver, LIMIT, ManualClock { now: Cell::new(now), pause: Cell::default() });
+        main_loop.on_event(KEY, Event::Start(Box::new(node)));
+        Self { main_loop, handle: Handle::new(shared), sent }
+    }
+
+    pub(crate) fn node(&self) -> &RunningNode {
+        &self.main_loop.nodes[&KEY]
+    }
+
+    pub(crate) fn node_mut(&mut self) -> &mut RunningNode {
+        self.main_loop.nodes.get_mut(&KEY).unwrap()
+    }
+
+    fn iterate(&mut self) {
+        let (first, begin) = (self.main_loop.events.try_recv().ok(), self.main_loop.clock.now());
+        for task in self.main_loop.iterate(first, begin).applies {
+            while task.run() {}
+        }
+    }
+
+    /// Sets the clock, and iterates until the loop would wait.
+    pub(crate) fn run_at(&mut self, now: Duration) {
+        self.main_loop.clock.now.set(now);
+        while self.main_loop.events.len() > 0 || self.main_loop.time_to_wait().is_zero() {
+            self.iterate();
+        }
+    }
+
+    fn run(&mut self) {
+        self.run_at(self.main_loop.clock.now.get());
+    }
+
+    fn pass(&self, time: Duration) {
+        self.main_loop.clock.pass(time);
+    }
+
+    fn status(&self) -> NodeStatus {
+        self.node().driver.status()
+    }
+
+    fn propose(&self, count: usize) {
+        (0..count).for_each(|_| drop(self.handle.propose("x")));
+    }
+
+    fn deliver(&self, message: Message) {
+        self.handle.deliver(Envelope { from: NodeId(2), to: NodeId(1), term: Term(5), message });
+    }
+
+    fn stop(&self) {
+        self.handle.fail(StopReason::Requested);
+    }
+
+    /// Answers all messages to n2, as a follower with an up-to-date log would.
+    fn answer(&self) {
+        for Envelope { to, term, message, .. } in self.sent.0.lock().drain(..) {
+            let answer = if let Message::PreVoteRequest { .. } = message {
+                Message::PreVoteResponse { granted: true, committed: None }
+            } else if let Message::VoteRequest { .. } = message {
+                Message::VoteResponse { granted: true, committed: None }
+            } else if let Message::AppendRequest { previous, entries, .. } = message {
+                Message::AppendAccepted { matched: entries.last_id().unwrap_or(previous).index }
+            } else if let Message::Heartbeat { echo, .. } = message {
+                Message::HeartbeatResponse { echo }
+            } else {
+                continue;
+            };
+            if to == NodeId(2) {
+                let envelope = Envelope { from: to, to: NodeId(1), term, message: answer };
+                self.handle.deliver(envelope);
+            }
+        }
+    }
+
+    fn heartbeat() -> Message {
+        Message::Heartbeat { commit: LogIndex::ZERO, echo: Bytes::new() }
+    }
+}
+
+#[test]
+fn i7_a_flood_of_clients_keeps_neither_peers_nor_ticks_waiting() {
+    let mut bench = Bench::new(3);
+    bench.propose(1_000);
+    for turn in 1..=20_u64 {
+        bench.deliver(Bench::heartbeat());
+        bench.pass(TICK);
+        bench.iterate();
+        assert_eq!(bench.status().counters.ticks, turn);
+    }
+    assert_eq!(
+        bench.sent.count("heartbeat_response"),
+        20,
+        "each heartbeat is answered in the iteration in which it came"
+    );
+    assert_eq!(bench.handle.status().queued_requests, 1_000 - 20 * 10);
+    assert_eq!(bench.status().core.leader, Some(NodeId(2)));
+}
+
+#[test]
+fn i7_a_flood_of_peers_keeps_no_tick_waiting() {
+    let mut bench = Bench::new(3);
+    bench.propose(1);
+    (0..100).for_each(|_| bench.deliver(Bench::heartbeat()));
+    bench.pass(TICK);
+    bench.iterate();
+    let status = bench.handle.status();
+    assert_eq!((status.queued_messages, status.queued_requests, status.counters.ticks), (100 - LIMIT, 0, 1));
+}
+
+#[test]
+fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
+    let mut options = Options { max_pending_requests: 2, ..Options::default() };
+    options.overrides.max_pending_messages = 3;
+    let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
+    for round in 1..=2 {
+        bench.propose(2);
+        assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::NotAccepted(_))));
+        (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
+        let status = bench.handle.status();
+        assert_eq!(
+            (status.queued_requests, status.queued_messages, status.counters.messages_dropped),
+            (2, 3, round)
+        );
+        bench.run();
+    }
+}
+
+#[test]
+fn a_full_queue_still_takes_a_snapshot_that_the_transport_has_acknowledged() {
+    let mut options = Options::default();
+    options.overrides.max_pending_messages = 3;
+    let bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
+    (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
+    let snapshot = Snapshot {
+        last: EntryId::new(1, 9),
+        membership: Membership::of_voters([1, 2, 3].map(NodeId)),
+        data: Bytes::new().into(),
+    };
+    bench.deliver(Message::SnapshotRequest { snapshot: Box::new(snapshot) });
+    let status = bench.handle.status();
+    assert_eq!((status.queued_messages, status.counters.messages_dropped), (4, 1));
+}
+
+#[test]
+fn after_a_long_pause_the_leader_is_heard_before_it_is_given_up() {
+    let mut bench = Bench::new(3);
+    bench.deliver(Bench::heartbeat());
+    bench.iterate();
+    // This is as if the process had been suspended for a minute, which is much longer than an election timeout.
+    bench.pass(Duration::from_secs(60));
+    bench.deliver(Bench::heartbeat());
+    for _ in 0..3 {
+        bench.iterate();
+    }
+    let status = bench.status();
+    assert_eq!(status.counters.ticks, 1);
+    assert_eq!(status.core.leader, Some(NodeId(2)));
+}
+
+#[test]
+fn commands_of_one_iteration_go_through_the_log_as_one_batch() {
+    let mut bench = Bench::new(1);
+    bench.handle.campaign();
+    bench.run();
+    let before = bench.status().counters;
+    bench.propose(LIMIT);
+    bench.run();
+    let after = bench.status().counters;
+    assert_eq!(after.entries_applied - before.entries_applied, LIMIT as u64);
+    assert!(after.readys - before.readys <= 2, "one to write, one to apply");
+}
+
+#[test]
+fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
+    let mut bench = Bench::new(1);
+    let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: vec![0xff].into() };
+    bench.node_mut().driver.dispatch.jobs.push(restore);
+    let mut query = bench.handle.query_at((), Consistency::Local);
+    bench.iterate();
+    assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+}
+
+#[test]
+fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
+    let mut bench = Bench::new(1);
+    bench.propose(1_000);
+    let mut queued = bench.handle.propose("x");
+    bench.stop();
+    bench.iterate();
+    assert!(matches!(bench.handle.stop_reason(), Some(StopReason::Requested)));
+    let refused = Some(Outcome::refused(RefusalReason::Stopped, None));
+    assert_eq!(bench.handle.propose("x").try_take(), refused);
+    bench.run();
+    assert_eq!(queued.try_take(), refused);
+}
+
+/// In another library, messages from peers and reports of the node's own threads used the same bounded queue. When it
+/// was full, the thread that made a snapshot waited for the loop, and the loop waited for that thread.
+#[test]
+fn j27_full_queue_of_messages_keeps_no_report_waiting() {
+    let mut bench = Bench::with_options(
+        1,
+        Config::new(NodeId(1), 1),
+        &Options { compact_after_bytes: 1, ..Options::default() },
+    );
+    let fill = |bench: &Bench| {
+        let (from, to, term) = (NodeId(2), NodeId(1), Term::ZERO);
+        (0..5_000)
+            .for_each(|_| bench.handle.deliver(Envelope { from, to, term, message: Bench::heartbeat() }));
+    };
+    bench.handle.campaign();
+    // Each entry makes a snapshot due.
+    while bench.node().snapshots.latest.is_none() {
+        fill(&bench);
+        bench.iterate();
+    }
+    fill(&bench);
+    // The thread finishes although the loop does not run.
+    while bench.node().snapshots.pool.tasks() > 0 {
+        std::thread::yield_now();
+    }
+    bench.run();
+    assert_eq!(bench.status().counters.snapshots_made, 1);
+}
+
+#[test]
+fn slow_iteration_is_an_event_if_there_is_a_leader() {
+    let mut bench = Bench::new(3);
+    let mut is_slow_with = |message: Option<Message>| {
+        message.into_iter().for_each(|message| bench.deliver(message));
+        bench.main_loop.clock.pause.set(2 * TICK);
+        bench.iterate();
+        bench.node().driver.context.conditions.event_counts().contains_key("slow_loop")
+    };
+    assert_eq!([is_slow_with(None), is_slow_with(Some(Bench::heartbeat()))], [false, true]);
+}
+
+#[test]
+fn a_transport_that_panics_is_told_from_the_core() {
+    struct Broken;
+    impl Transport for Broken {
+        fn send(&mut self, _messages: &mut Vec<Envelope>) {
+            panic!("no route");
+        }
+    }
+    let mut bench = Bench::new(3);
+    bench.node_mut().transport = Box::new(Broken);
+    bench.handle.campaign();
+    bench.iterate();
+    let reason = bench.handle.stop_reason().unwrap();
+    assert!(matches!(reason, StopReason::Panicked { part: Part::Transport, .. }), "{reason}");
+}

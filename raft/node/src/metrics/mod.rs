@@ -1,0 +1,115 @@
+//! The metrics of a node, in the format of Prometheus.
+//!
+//! [`Handle::metrics`](crate::Handle::metrics) returns the [`Metrics`] of a node, and [`render`](Metrics::render)
+//! creates the page:
+//!
+//! ```
+//! # use quorate_node::{
+//! #     Node, Options, RestoreError, consensus::{Config, LogIndex, MemStorage, NodeId, SnapshotWriter},
+//! #     transport::MemNetwork,
+//! # };
+//! # use quorate_node::StateMachine;
+//! # use bytes::Bytes;
+//! # struct Nothing;
+//! # impl StateMachine for Nothing {
+//! #     type Response = ();
+//! #     type Query = ();
+//! #     type Answer = ();
+//! #     fn apply(&mut self, _: LogIndex, _: &Bytes) {}
+//! #     fn query(&self, (): ()) {}
+//! #     fn snapshot(&self) -> SnapshotWriter { Box::new(|_| Ok(())) }
+//! #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
+//! # }
+//! # let network = MemNetwork::new();
+//! # let node = Node::start(
+//! #     Config::new(NodeId(1), 1),
+//! #     Options::default(),
+//! #     Nothing,
+//! #     MemStorage::with_voters([NodeId(1)]),
+//! #     network.transport(NodeId(1)),
+//! #     slog::Logger::root(slog::Discard, slog::o!()),
+//! # )?;
+//! let page = node.handle().metrics().render();
+//! assert!(page.contains("quorate_running{node=\"n1\"} 1\n"));
+//! # Ok::<(), quorate_node::StartError>(())
+//! ```
+//!
+//! Serve the page over HTTP with the content type [`CONTENT_TYPE`]. `docs/metrics.md` describes all metrics.
+//! Transports, storages and programs can add their own with [`Metrics::add`].
+//!
+//! Measuring takes no locks and allocates no memory while a command is processed. Values that are part of the node's
+//! status are read when the page is rendered.
+
+mod durations;
+mod histogram;
+mod page;
+
+use std::{borrow::Cow, fmt, sync::Arc};
+
+// The official Prometheus client. It is only used to write the format, and starts no server or thread.
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, text},
+    registry::Registry,
+};
+
+pub use durations::Durations;
+pub use histogram::Histogram;
+pub use page::{MetricSource, Page};
+
+use crate::{consensus::NodeId, env::sync::Mutex};
+
+/// The content type with which to serve a page.
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// The metrics of a node. Clones refer to the same node.
+#[derive(Clone)]
+pub struct Metrics {
+    node: NodeId,
+    own: Arc<dyn MetricSource>,
+    added: Arc<AddedSources>,
+}
+
+/// The sources that were added to a node's own metrics.
+pub(crate) type AddedSources = Mutex<Vec<Arc<dyn MetricSource>>>;
+
+impl Metrics {
+    #[doc(hidden)]
+    pub fn new(node: NodeId, own: Arc<dyn MetricSource>, added: Arc<AddedSources>) -> Self {
+        Self { node, own, added }
+    }
+
+    /// Adds a source of metrics. The node's pages show it after those that were added before.
+    pub fn add(&self, source: impl MetricSource) {
+        self.added.lock().push(Arc::new(source));
+    }
+
+    /// Renders a page with the current values.
+    #[must_use]
+    pub fn render(&self) -> String {
+        let label = (Cow::from("node"), Cow::from(self.node.to_string()));
+        let mut registry = Registry::with_labels([label].into_iter());
+        registry.register_collector(Box::new(self.clone()));
+        let mut page = String::new();
+        // Writing to a string cannot fail.
+        let _complete = text::encode(&mut page, &registry);
+        page
+    }
+}
+
+impl Collector for Metrics {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut page = Page::new(encoder);
+        self.own.describe(&mut page);
+        // Release the lock before calling the sources, because one of them may take long.
+        let added = self.added.lock().clone();
+        added.iter().for_each(|source| source.describe(&mut page));
+        page.finish()
+    }
+}
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Metrics").field("node", &self.node).finish_non_exhaustive()
+    }
+}

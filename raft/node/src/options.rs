@@ -1,0 +1,175 @@
+//! The settings of the runtime.
+
+use std::time::Duration;
+
+use crate::overrides::Overrides;
+
+/// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of the
+/// consensus algorithm itself are in [`Config`](crate::consensus::Config).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    /// The length of a tick. [`Config`](crate::consensus::Config) counts its timeouts in ticks. Default: 50 ms. With `Config`'s
+    /// defaults, followers then start an election after 0.5 to 1 s without a leader.
+    ///
+    /// If this is too small, a short pause of a process or of the network triggers an election, and idle nodes use more
+    /// processor time. If it is too large, it takes longer to notice lost messages and failed leaders. All nodes should
+    /// have the same setting.
+    pub tick: Duration,
+
+    /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands that wait
+    /// for their outcome, and to the queries that wait for their answer. Beyond it, requests are refused with
+    /// [`Busy`](super::RefusalReason::Busy). Default: 16,384.
+    ///
+    /// Commands that were [proposed together](super::Handle::propose_all) count as one request while they are in the
+    /// queue. The node accepts or refuses them as a whole, so they may exceed the limit.
+    ///
+    /// If this is too small, requests are refused when many come at once. If it is too large, an overloaded node uses
+    /// much memory, and every request waits for a long time.
+    pub max_pending_requests: usize,
+
+    /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has confirmed
+    /// is refused. The outcome of a command in the log is [`Unknown`](super::Outcome::Unknown) if its leader has stepped
+    /// down that long ago, or if nothing was applied in that time. Default: `None`, which means ten election timeouts.
+    ///
+    /// By default, a command is refused at once if no leader is known, so that its client can ask another node. If you
+    /// set a timeout, the command first waits a fifth of it for a leader. Set it if your clients cannot ask another node.
+    ///
+    /// A node does not start with less than two election timeouts, because requests would fail at every change of
+    /// leaders. If this is too large, clients wait for a cluster that has no quorum.
+    pub request_timeout: Option<Duration>,
+
+    /// The maximum time, in ticks, for which a node that is [stopped](super::Node::stop) first tries to transfer its
+    /// leadership, and to answer the commands and queries that it has accepted. 0 disables this. Default: 20.
+    ///
+    /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too small, the
+    /// other nodes have to wait for an election timeout before they elect a new leader. A larger value does no harm.
+    pub stop_transfer_ticks: u32,
+
+    /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the log.
+    /// Default: 64 MiB.
+    ///
+    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value, with
+    /// [`Config::seed`](crate::consensus::Config::seed). So the nodes of a cluster make their snapshots at different times.
+    ///
+    /// After the node has made a snapshot of more than 1 MiB, the next one also waits until the applied entries are four
+    /// times as large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth, and the log may need five
+    /// times as much room as the snapshot.
+    ///
+    /// If this is too small, the node writes the whole state too often. If it is too large, the log takes much room on
+    /// the disk, and a node needs longer to start.
+    pub compact_after_bytes: usize,
+
+    /// The number of entries that stay in the log although the snapshot contains them. They are kept for followers that
+    /// are a little behind. Default: 4,096.
+    ///
+    /// If this is too small, the leader has to send such a follower the whole snapshot. If it is too large, the log
+    /// takes more room on the disk.
+    pub keep_entries: u64,
+
+    /// The maximum size of the log, in bytes, that a leader keeps for followers that are further behind than
+    /// [`keep_entries`](Self::keep_entries). A follower that is receiving a snapshot needs the entries after it, and a
+    /// follower that is down will need entries when it comes back. Default: 1 GiB.
+    ///
+    /// The leader keeps less if a new snapshot would reach the follower sooner. So it keeps at most twice the size of
+    /// its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set this to at least
+    /// the size of a snapshot. If it is too small, a follower on a slow link receives one snapshot after another while
+    /// clients go on writing, and never catches up. If it is too large, one slow follower can fill the leader's disk.
+    ///
+    /// The entries may be spread over files that hold little else of use, such as old entries of other groups. While a
+    /// follower catches up, these files stay too, up to this size.
+    pub catch_up_log_bytes: u64,
+
+    /// The minimum [epoch](super::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
+    ///
+    /// If a cluster is set up again, for example from a backup, its terms begin at 1 again. Then give all nodes the
+    /// same greater epoch, such as the date (20270131). Otherwise the new tokens would be smaller than those that
+    /// resources have seen. A `Server` does this by itself.
+    pub epoch: u64,
+
+    #[doc(hidden)]
+    pub overrides: Overrides,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            tick: Duration::from_millis(50),
+            max_pending_requests: 16_384,
+            request_timeout: None,
+            stop_transfer_ticks: 20,
+            compact_after_bytes: 64 << 20,
+            keep_entries: 4_096,
+            catch_up_log_bytes: 1 << 30,
+            epoch: 0,
+            overrides: Overrides::default(),
+        }
+    }
+}
+
+/// The error for options with which no node can run.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{name} is 0: give it at least one")]
+pub struct OptionsError {
+    name: &'static str,
+}
+
+quorate_consensus::debug_as_display!(OptionsError);
+
+impl Options {
+    /// Checks that a node can run with these options.
+    ///
+    /// # Errors
+    /// [`OptionsError`] names an option that is 0 and must not be.
+    pub fn validate(&self) -> Result<(), OptionsError> {
+        let is_zero = [
+            ("tick", self.tick.is_zero()),
+            ("max_pending_requests", self.max_pending_requests == 0),
+            ("request_timeout", self.request_timeout == Some(Duration::ZERO)),
+        ];
+        match is_zero.iter().find(|(_, is_zero)| *is_zero) {
+            Some((name, _)) => Err(OptionsError { name }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns how long a command waits for a leader if none is known.
+    pub(crate) fn leader_timeout_ticks(&self) -> u64 {
+        u64::from(self.request_ticks().unwrap_or(0) / 5)
+    }
+
+    /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that no leader
+    /// has confirmed.
+    pub(crate) fn request_timeout_ticks(&self, election_ticks: u64) -> u64 {
+        self.request_ticks().map_or(10 * election_ticks, u64::from)
+    }
+
+    fn request_ticks(&self) -> Option<u32> {
+        let ticks = self.request_timeout?.as_nanos().div_ceil(self.tick.as_nanos());
+        Some(u32::try_from(ticks).unwrap_or(u32::MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_defaults_are_sound_and_what_cannot_run_is_refused() {
+        assert_eq!(Options::default().validate(), Ok(()));
+        let timeless = Options { tick: Duration::ZERO, ..Options::default() };
+        assert_eq!(timeless.validate(), Err(OptionsError { name: "tick" }));
+    }
+
+    #[test]
+    fn request_timeout_decides_how_long_commands_and_queries_wait() {
+        let ticks = |request_timeout, election_ticks| {
+            let options = Options { request_timeout, ..Options::default() };
+            (options.leader_timeout_ticks(), options.request_timeout_ticks(election_ticks))
+        };
+        assert_eq!(ticks(None, 10), (0, 100));
+        assert_eq!(ticks(None, 30), (0, 300));
+        assert_eq!(ticks(Some(Duration::from_secs(4)), 14), (16, 80));
+        assert_eq!(ticks(Some(Duration::from_millis(1)), 10), (0, 1));
+        assert_eq!(ticks(Some(Duration::MAX), 10).1, u64::from(u32::MAX));
+    }
+}

@@ -1,0 +1,82 @@
+//! Runs the failure detector of a server: sends its server heartbeats, and passes on those that arrive.
+
+use std::{
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use crate::{
+    clock::{Clock as _, SystemClock},
+    consensus::NodeId,
+    env::thread,
+    event::{Control, LoopSender},
+    group::GroupId,
+    quiesce::{
+        FailureDetector,
+        registry::{Registration, Registry},
+    },
+    transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+    util::latch::LatchGuard,
+};
+
+/// Watches other servers for the nodes of this one. The thread ends when this is dropped.
+pub(crate) struct HeartbeatThread {
+    registry: Arc<Registry>,
+    clock: SystemClock,
+    /// Dropping this ends the thread.
+    _alive: LatchGuard,
+}
+
+impl HeartbeatThread {
+    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers that this
+    /// reaches, one in every `interval`. A server is considered dead after `timeout` without a server heartbeat.
+    ///
+    /// # Errors
+    /// Returns an error if the operating system cannot start a thread.
+    pub(crate) fn start(
+        transport: Option<&impl HeartbeatTransport>,
+        clock: SystemClock,
+        interval: Duration,
+        timeout: Duration,
+    ) -> io::Result<Arc<Self>> {
+        let (alive, end) = LatchGuard::new();
+        let detector =
+            FailureDetector::new(transport.map_or(0, HeartbeatTransport::boot_id), timeout, clock.now());
+        let heartbeat_thread = Arc::new(Self { registry: Registry::new(detector), clock, _alive: alive });
+        let (own, transport) = (Arc::downgrade(&heartbeat_thread), transport.cloned());
+        if let Some(transport) = &transport {
+            transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
+        }
+        let run = move || {
+            while !end.wait(interval)
+                && let Some(own) = own.upgrade()
+            {
+                // Wake the nodes whose time has come, and send the next server heartbeats.
+                let now = clock.now();
+                let heartbeats = own.registry.change(|detector, calls| detector.turn(now, calls));
+                let Some(transport) = &transport else { continue };
+                for (server, heartbeat) in heartbeats {
+                    transport.send_server_heartbeat(server, heartbeat);
+                }
+            }
+        };
+        thread::spawn("quorate-heartbeat", run)?;
+        Ok(heartbeat_thread)
+    }
+
+    /// Registers a node of `group`, whose loop then gets the calls of the failure detector.
+    pub(crate) fn register(&self, group: GroupId, to_loop: LoopSender) -> Registration {
+        Registration::take(&self.registry, group, move |call| to_loop.control(Control::Quiesce(call)))
+    }
+}
+
+impl HeartbeatInbox for Weak<HeartbeatThread> {
+    fn receive(&self, from: NodeId, heartbeat: ServerHeartbeat) {
+        let Some(heartbeat_thread) = self.upgrade() else { return };
+        let now = heartbeat_thread.clock.now();
+        heartbeat_thread
+            .registry
+            .change(|detector, calls| detector.on_server_heartbeat(from, &heartbeat, now, calls));
+    }
+}

@@ -1,0 +1,178 @@
+//! Lets a node quiesce and wakes it up. The documentation of the [parent module](super) explains why this is safe.
+//!
+//! A quiesced node gets no ticks. Its loop still runs it whenever something arrives. The node wakes up only if that changes
+//! its state. For example, a query that its state machine can answer at once does not wake it.
+
+use std::time::Duration;
+
+use super::{QuiesceSignal, SilenceAction, registry::Registration};
+use crate::{
+    consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole, Term},
+    driver::{Driver, log_time::LogClock},
+    transport::heartbeat::QuiesceNotice,
+};
+
+/// Whether a node is quiesced, and the information with which it decides that.
+#[derive(Default)]
+pub(crate) struct Quiescence {
+    /// The node's registration with the server's failure detector. Without one, it never quiesces. Dropping it wakes the
+    /// followers that rely on this node.
+    registration: Option<Registration>,
+    /// The term and the last index of the node when it quiesced. `None` while it is awake.
+    quiesced_at: Option<(Term, LogIndex)>,
+    /// Whether something has arrived since the last update that must wake the node.
+    must_wake: bool,
+    /// Whether the failure detector has reported since the last update that the leader is quiesced.
+    may_quiesce: bool,
+    /// The number of ticks since the last message or request.
+    quiet_ticks: u64,
+    /// The time when this follower last quiesced, and its count of ticks at that time. Cleared when it hears from
+    /// its leader again.
+    quiesced_since: Option<(Duration, u64)>,
+}
+
+impl Quiescence {
+    pub(crate) fn new(registration: Option<Registration>) -> Self {
+        Self { registration, ..Self::default() }
+    }
+
+    pub(crate) const fn is_quiesced(&self) -> bool {
+        self.quiesced_at.is_some()
+    }
+
+    /// Records a request from a client. Only when the request has been processed is it known whether the node must wake
+    /// up for it.
+    pub(crate) fn on_request(&mut self) {
+        self.quiet_ticks = 0;
+    }
+
+    /// Handles a signal from the failure detector.
+    pub(crate) fn on_signal(&mut self, signal: QuiesceSignal) {
+        match signal {
+            QuiesceSignal::WakeUp => (self.must_wake, self.quiet_ticks) = (true, 0),
+            QuiesceSignal::MayQuiesce => self.may_quiesce = true,
+        }
+    }
+
+    /// Records a message that will be processed next.
+    pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode) {
+        if envelope.message.shows_leader() {
+            // From now on, the leader's lease may rely on this node's answer. So ticks from before must not count any
+            // more.
+            self.quiesced_since = None;
+        }
+        // Answers to heartbeats that this leader has sent before it quiesced do not wake it.
+        let is_late_answer = matches!(envelope.message, Message::HeartbeatResponse { .. })
+            && raw.role() == StateRole::Leader
+            && envelope.term == raw.hard_state().term;
+        if !is_late_answer {
+            self.on_signal(QuiesceSignal::WakeUp);
+        }
+    }
+
+    /// Wakes the node up or lets it quiesce, after its `Ready`. A node that `is_needed` for something that its driver does
+    /// not know of stays awake. Returns whether anything has changed.
+    pub(crate) fn update(
+        &mut self,
+        driver: &mut Driver,
+        is_tick: bool,
+        now: Duration,
+        is_needed: bool,
+    ) -> bool {
+        let (must_wake, may_quiesce) =
+            (std::mem::take(&mut self.must_wake), std::mem::take(&mut self.may_quiesce));
+        let Some(registration) = &self.registration else { return false };
+        let (raw, was_quiesced) = (&driver.raw, self.is_quiesced());
+        // The whole log of an idle node is committed.
+        let (term, last) = (raw.hard_state().term, raw.hard_state().commit);
+        let is_idle = || !is_needed && driver.is_idle();
+        if let Some(position) = self.quiesced_at {
+            if !must_wake && !may_quiesce && position == (term, last) && is_idle() {
+                return false;
+            }
+            (self.quiesced_at, self.quiet_ticks) = (None, 0);
+            registration.ask(|group, detector| detector.wake_up(group));
+        }
+        self.quiet_ticks += u64::from(is_tick);
+        // A leader whose state machine hangs in a query needs ticks, to transfer its leadership.
+        let is_idle = || is_idle() && driver.reads.len() == 0;
+        let action = if raw.role() == StateRole::Leader {
+            let is_due = is_tick && self.quiet_ticks > driver.context.election_ticks && is_idle();
+            (is_due && may_leader_quiesce(registration, driver, term, last)).then_some(SilenceAction::Quiesce)
+        } else if may_quiesce {
+            let may_follow = |leader: &NodeId| {
+                registration.ask(|group, detector| {
+                    detector
+                        .may_follower_quiesce(group.server_of(*leader), QuiesceNotice { group, term, last })
+                })
+            };
+            raw.leader().filter(|_| is_idle()).filter(may_follow).map(|_| SilenceAction::Quiesce)
+        } else if is_tick
+            && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
+        {
+            // A node that was just woken must not quiesce again because of an old report that its leader is quiesced.
+            let at = (self.quiesced_since.is_none() && is_idle()).then_some((term, last));
+            // The leader may be quiesced or dead, or there may be none. The failure detector knows which.
+            Some(registration.ask(|group, detector| {
+                let server = |node: NodeId| group.server_of(node);
+                let others = raw.membership().members().filter(|node| *node != raw.id());
+                detector.on_silence(group, raw.leader().map(server), at, others.map(server))
+            }))
+        } else {
+            None
+        };
+        match action {
+            Some(SilenceAction::Quiesce) => self.quiesce(driver, now),
+            Some(SilenceAction::LeaderIsDead) => self.catch_up(driver, now),
+            Some(SilenceAction::Wait) | None => {}
+        }
+        self.is_quiesced() != was_quiesced
+    }
+
+    fn quiesce(&mut self, driver: &mut Driver, now: Duration) {
+        let hard_state = driver.raw.hard_state();
+        debug_assert_eq!(hard_state.commit, driver.raw.status().last_index, "the whole log is committed");
+        self.quiesced_at = Some((hard_state.term, hard_state.commit));
+        if driver.raw.role() == StateRole::Leader {
+            // Give up the lease, because a quiesced node does not count the time that is left of it.
+            driver.raw.expire_lease();
+        } else {
+            self.quiesced_since = Some((now, driver.context.now()));
+        }
+        driver.dispatch.sync();
+    }
+
+    /// Catches up on the ticks that the node has missed, because the leader's server has died. It gets no more
+    /// than an election timeout. Otherwise the nodes of many groups would all start elections at the same time.
+    fn catch_up(&mut self, driver: &mut Driver, now: Duration) {
+        let Some((since, ticks)) = self.quiesced_since.take() else { return };
+        let context = &driver.context;
+        let passed = now.saturating_sub(since).as_nanos() / context.options.tick.as_nanos().max(1);
+        let missed = u64::try_from(passed).unwrap_or(u64::MAX).saturating_sub(context.now() - ticks);
+        for _ in 0..missed.min(context.election_ticks) {
+            // When the node starts an election, the others have to receive its messages first.
+            if driver.raw.role() == StateRole::Follower {
+                driver.raw.tick();
+            }
+        }
+    }
+}
+
+/// Asks the failure detector whether an idle leader may quiesce. If so, its followers are told.
+fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, last: LogIndex) -> bool {
+    let (raw, is_silent) = (&driver.raw, |node| driver.contacts.is_silent(node, &driver.context));
+    registration.ask(|group, detector| {
+        // A learner that starts late knows only the initial members, so it may be unable to wake this leader.
+        let mut silent = raw.membership().learners.iter().filter(|node| is_silent(**node));
+        if silent.any(|learner| !detector.is_dead(group.server_of(*learner))) {
+            return false;
+        }
+        let others = raw.membership().members().filter(|node| *node != raw.id());
+        let members: Vec<_> = others.map(|node| (group.server_of(node), !is_silent(node))).collect();
+        let wake_after = driver.log_clock.as_ref().and_then(LogClock::wake_after);
+        detector.may_leader_quiesce(QuiesceNotice { group, term, last }, &members, wake_after)
+    })
+}
+
+#[cfg(test)]
+mod tests;

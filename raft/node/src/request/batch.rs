@@ -1,0 +1,159 @@
+//! A batch: the commands that a client has proposed together, or a single query. They share one ticket.
+
+use std::{any::Any, convert::Infallible, ops::Range, sync::Arc};
+
+use super::{
+    outcome::{Outcome, Refusal, UnknownReason},
+    ticket::{WakeUp, stopped},
+};
+use crate::env::sync::Mutex;
+
+/// A client that waits for the outcomes of a batch, or of a part of it.
+///
+/// The type of the responses is erased, so that one main loop can serve nodes with different state machines. If a waiter
+/// is dropped, its client gets the outcome that the node has stopped.
+pub(crate) struct Waiter {
+    batch: Arc<dyn AnyBatch>,
+    /// The positions in the batch that this waiter stands for, and that have no outcome yet.
+    positions: Range<usize>,
+    /// Whether the commands were proposed, so that they may take effect.
+    is_in_doubt: bool,
+}
+
+/// The outcome of a request that gets no response.
+pub(crate) type NoResponse = Outcome<Infallible>;
+
+/// Collects the outcomes of a batch until it has all of them.
+struct Batch<T> {
+    outcomes: Outcomes<T>,
+    /// The number of requests without an outcome.
+    open: usize,
+    finish: Option<Finish<T>>,
+}
+
+/// The outcomes of the requests in a batch.
+pub struct Outcomes<T> {
+    responses: Vec<Option<T>>,
+    /// The first refusal, if any request was refused.
+    refusal: Option<Refusal>,
+    /// The first reason for an unknown outcome, if there is any.
+    unknown: Option<UnknownReason>,
+}
+
+type Finish<T> = Box<dyn FnOnce(Outcomes<T>) -> WakeUp + Send>;
+
+/// A [`Batch`] with responses of any type.
+trait AnyBatch: Any + Send + Sync {
+    fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
+}
+
+impl<T> Outcomes<T> {
+    /// Returns the outcome of the whole batch, without the responses.
+    pub(crate) fn combined(&self) -> Outcome<()> {
+        match (self.unknown, self.refusal, self.responses.iter().flatten().count()) {
+            (Some(reason), ..) => Outcome::Unknown(reason),
+            (None, Some(refusal), 0) => Outcome::NotAccepted(refusal),
+            (None, Some(_), applied) => Outcome::Unknown(UnknownReason::PartlyApplied { applied }),
+            (None, None, _) => Outcome::Applied(()),
+        }
+    }
+
+    /// Returns the responses if all requests have one.
+    pub fn all(self) -> Outcome<Vec<T>> {
+        self.combined().map(|()| self.responses.into_iter().flatten().collect())
+    }
+
+    /// Returns the response to a batch of one request.
+    pub fn only(self) -> Outcome<T> {
+        self.all().map(|mut responses| responses.swap_remove(0))
+    }
+
+    /// Returns the responses if any request has one.
+    pub fn each(self) -> Outcome<Vec<Option<T>>> {
+        let outcome =
+            if self.responses.iter().any(Option::is_some) { Outcome::Applied(()) } else { self.combined() };
+        outcome.map(|()| self.responses)
+    }
+
+    pub(crate) fn new(count: usize) -> Self {
+        Self { responses: (0..count).map(|_| None).collect(), refusal: None, unknown: None }
+    }
+}
+
+impl Waiter {
+    /// Creates the waiter for `count` requests, at least one. `finish` gets their outcomes.
+    pub(crate) fn new<T: Send + 'static>(
+        count: usize,
+        finish: impl FnOnce(Outcomes<T>) -> WakeUp + Send + 'static,
+    ) -> Self {
+        let batch = Batch { outcomes: Outcomes::new(count), open: count, finish: Some(Box::new(finish)) };
+        Self { batch: Arc::new(Mutex::new(batch)), positions: 0..count, is_in_doubt: false }
+    }
+
+    /// Returns the number of requests for which the client waits.
+    pub(crate) fn count(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Splits off the first `count` requests, or all if there are fewer. `self` then stands for the others.
+    pub(crate) fn split_front(&mut self, count: usize) -> Self {
+        let positions = self.positions.start..self.positions.start + count.min(self.count());
+        self.positions.start = positions.end;
+        Self { batch: Arc::clone(&self.batch), positions, is_in_doubt: self.is_in_doubt }
+    }
+
+    /// Records that the commands may take effect from now on. If the waiter is dropped after this, their outcome is unknown.
+    pub(crate) fn mark_in_doubt(&mut self) {
+        self.is_in_doubt = true;
+    }
+
+    /// Takes one of `outcomes` for each request. `T` must be the type with which the waiter was created.
+    pub(crate) fn complete<T: Send + 'static>(
+        mut self,
+        outcomes: impl IntoIterator<Item = Outcome<T>>,
+    ) -> WakeUp {
+        let batch = (&*self.batch as &dyn Any).downcast_ref::<Mutex<Batch<T>>>();
+        debug_assert!(batch.is_some(), "the client waits for responses of another type");
+        let outcomes = outcomes.into_iter().take(self.positions.len());
+        batch.map_or(WakeUp::NOOP, |batch| put(batch, outcomes.zip(&mut self.positions)))
+    }
+
+    /// Tells the client that none of the requests gets a response, and why.
+    #[expect(clippy::needless_pass_by_value, reason = "every caller creates the outcome for this call")]
+    pub(crate) fn fail(mut self, outcome: NoResponse) {
+        self.batch.fail(std::mem::take(&mut self.positions), &outcome);
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if !self.positions.is_empty() {
+            self.batch.fail(self.positions.clone(), &stopped(self.is_in_doubt));
+        }
+    }
+}
+
+impl<T: Send + 'static> AnyBatch for Mutex<Batch<T>> {
+    fn fail(&self, positions: Range<usize>, outcome: &NoResponse) {
+        drop(put(self, positions.map(|position| (outcome.clone().map(|never| match never {}), position))));
+    }
+}
+
+/// Adds outcomes with their positions. The last one finishes the batch.
+fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, usize)>) -> WakeUp {
+    let mut batch = batch.lock();
+    for (outcome, position) in outcomes {
+        batch.open -= 1;
+        match outcome {
+            Outcome::Applied(response) => batch.outcomes.responses[position] = Some(response),
+            Outcome::NotAccepted(refusal) => _ = batch.outcomes.refusal.get_or_insert(refusal),
+            Outcome::Unknown(reason) => _ = batch.outcomes.unknown.get_or_insert(reason),
+        }
+    }
+    let is_complete = batch.open == 0;
+    let Some(finish) = batch.finish.take_if(|_| is_complete) else { return WakeUp::NOOP };
+    let outcomes = std::mem::replace(&mut batch.outcomes, Outcomes::new(0));
+    // Release the lock first, because this may call a callback of the client.
+    drop(batch);
+    finish(outcomes)
+}

@@ -1,0 +1,66 @@
+//! Tests of requests that were made together and share one ticket.
+
+use super::batch::Waiter;
+use crate::{Outcome, RefusalReason, UnknownReason, tests::many};
+
+fn refused() -> Outcome<u64> {
+    Outcome::refused(RefusalReason::Overwritten, None)
+}
+
+/// Returns the common outcome of several requests. Their single outcomes arrive in reverse order.
+fn told(outcomes: Vec<Outcome<u64>>) -> Outcome<Vec<u64>> {
+    let (mut rest, mut ticket) = many(outcomes.len());
+    let clients: Vec<_> = outcomes.iter().map(|_| rest.split_front(1)).collect();
+    assert_eq!(rest.count(), 0);
+    for (client, outcome) in clients.into_iter().zip(outcomes).rev() {
+        assert!(ticket.try_take().is_none(), "one has not ended yet");
+        drop(client.complete([outcome]));
+    }
+    ticket.try_take().expect("all have ended")
+}
+
+#[test]
+fn responses_stand_in_the_order_of_the_commands() {
+    assert_eq!(told([5, 7, 9].map(Outcome::Applied).into()), Outcome::Applied(vec![5, 7, 9]));
+}
+
+#[test]
+fn only_what_had_no_effect_at_all_is_refused() {
+    assert_eq!(told(vec![refused(), refused()]), Outcome::refused(RefusalReason::Overwritten, None));
+    assert_eq!(
+        told(vec![Outcome::Applied(5), Outcome::Applied(7), refused()]),
+        Outcome::Unknown(UnknownReason::PartlyApplied { applied: 2 })
+    );
+    let unknown = Outcome::Unknown(UnknownReason::Undecided);
+    assert_eq!(told(vec![refused(), unknown]), Outcome::Unknown(UnknownReason::Undecided));
+}
+
+#[test]
+fn requests_that_are_forgotten_are_told_too() {
+    let (completion, mut ticket) = many::<u64>(2);
+    drop(completion);
+    assert_eq!(ticket.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+}
+
+#[test]
+fn each_part_takes_as_many_responses_as_it_has_requests() {
+    let (mut rest, mut ticket) = many::<i32>(5);
+    let mut responses = 1..;
+    let mut respond = |part: Waiter| drop(part.complete(responses.by_ref().map(Outcome::Applied)));
+    assert_eq!(rest.split_front(0).count(), 0);
+    respond(rest.split_front(2));
+    assert_eq!((rest.count(), ticket.try_take()), (3, None));
+    respond(rest.split_front(9));
+    assert_eq!((rest.count(), responses.next()), (0, Some(6)));
+    drop(rest);
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(vec![1, 2, 3, 4, 5])));
+}
+
+#[test]
+fn part_of_what_is_forgotten_may_have_been_applied() {
+    let (mut rest, mut ticket) = many::<i32>(3);
+    rest.mark_in_doubt();
+    drop(rest.split_front(1).complete([Outcome::Applied(1)]));
+    drop(rest);
+    assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
+}

@@ -1,0 +1,270 @@
+//! A node as its main loop holds it: the driver, and its connections to the transport and to the other threads.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use slog::{debug, error, info};
+
+use super::{
+    applier::ApplyJob,
+    applier_pool::ApplyTask,
+    clock::{Clock, Ticker},
+    commit_notices::CommitNotices,
+    driver::{Driver, snapshots::SnapshotMade},
+    error::{Part, StopReason},
+    event::{Control, NodeKey, Request},
+    node_metrics::NodeMetrics,
+    quiesce::node::Quiescence,
+    request::outcome::{Outcome, RefusalReason},
+    shared::Shared,
+    writer::{AnyWriter, WriteJob, WriteReport},
+    writer_thread::WriteTask,
+};
+use crate::{
+    consensus::StateRole,
+    env::Instant,
+    health::event,
+    transport::Transport,
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+};
+
+pub(crate) struct RunningNode {
+    pub(super) driver: Driver,
+    pub(super) shared: Arc<Shared>,
+    pub(super) transport: Box<dyn Transport>,
+    pub(super) writer: Writing,
+    pub(super) applier: Arc<ApplyTask>,
+    pub(super) snapshots: SnapshotThreads,
+    pub(super) notices: CommitNotices,
+    pub(super) quiescence: Quiescence,
+    pub(super) ticker: Ticker,
+    /// The time with which the node is in the timers of its loop.
+    pub(super) timer: Option<Duration>,
+    /// Whether the transport has messages that it has not been told to send.
+    pub(super) is_flush_due: bool,
+    /// This is dropped last, because a caller that waits for it may open the storage again.
+    pub(super) _alive: LatchGuard,
+}
+
+/// The tasks that the loop must schedule, because their queues have got jobs.
+#[derive(Default)]
+pub(super) struct Tasks {
+    pub(super) writes: Vec<Arc<WriteTask>>,
+    pub(super) applies: Vec<Arc<ApplyTask>>,
+}
+
+/// Where the writes of a node are executed.
+pub(super) enum Writing {
+    OnThread(Arc<WriteTask>),
+    /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking a thread would take longer
+    /// than the write.
+    InLine(Box<dyn AnyWriter>),
+}
+
+/// The threads that write snapshots, and the latest snapshot that they were given.
+pub(super) struct SnapshotThreads {
+    pub(super) pool: Arc<BlockingPool>,
+    /// The number of its task, and the flag that cancels it after it has begun.
+    pub(super) latest: Option<(u64, Arc<AtomicBool>)>,
+    /// Each task holds a reference, so that the owner of the node can wait for it.
+    pub(super) alive: Arc<LatchGuard>,
+}
+
+impl Writing {
+    /// Passes on `jobs`. Returns their report if they were executed at once.
+    pub(super) fn write(
+        &mut self,
+        jobs: &mut Vec<WriteJob>,
+        tasks: &mut Tasks,
+        metrics: &NodeMetrics,
+    ) -> Result<Option<WriteReport>, StopReason> {
+        match self {
+            Self::OnThread(task) => tasks.writes.extend(task.queue.push(jobs).then(|| Arc::clone(task))),
+            Self::InLine(_) if jobs.is_empty() => {}
+            Self::InLine(writer) => {
+                let begin = Instant::now();
+                writer.stage(mem::take(jobs));
+                let report = writer.sync()?;
+                if report.syncs > 0 {
+                    metrics.writes.record(begin.elapsed(), report.entries);
+                }
+                return Ok(Some(report));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl RunningNode {
+    pub(super) fn on_request(&mut self, request: Request, clock: &impl Clock) {
+        self.shared.requests.release();
+        if !matches!(request, Request::Propose(_) | Request::Read(_)) {
+            // This request takes effect at once, and must not overtake the commands that came before it.
+            self.driver.log_clock.iter_mut().for_each(|log_clock| log_clock.advance(clock.now()));
+            self.driver.propose();
+        }
+        let Driver { raw, context, proposals, reads, membership, transfers, dispatch, .. } = &mut self.driver;
+        if transfers.is_stopping() {
+            // The node waits for the requests that it has accepted, and that must end under a steady load too.
+            return self.shared.refuse(request, RefusalReason::Stopped);
+        }
+        self.quiescence.on_request();
+        match request {
+            Request::Propose(proposal) => proposals.admit(proposal, raw, context),
+            Request::Read(read) => reads.admit(read, raw.leader(), context),
+            Request::ChangeMembership(change) => {
+                membership.propose(*change, raw, dispatch.last.index, context);
+            }
+            Request::TransferLeader(to, completion) => transfers.request(to, completion, raw, context),
+            Request::Pause(time, completion) => proposals.pause(time, completion, raw, context),
+        }
+    }
+
+    pub(super) fn on_control(&mut self, control: Control) {
+        let Driver { raw, context, snapshots, writes, dispatch, transfers, contacts, log_clock, .. } =
+            &mut self.driver;
+        match control {
+            Control::Campaign => {
+                if let Err(error) = raw.campaign() {
+                    debug!(context.logger(), "{error} -> do not stand for election");
+                }
+            }
+            Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
+            Control::CompactionNeeded => snapshots.compaction.hurry(),
+            Control::DiscardLog { last, is_first, completion } => {
+                completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)));
+            }
+            Control::Quiesce(signal) => self.quiescence.on_signal(signal),
+            Control::TransferAndStop => {
+                log_clock.iter_mut().for_each(|clock| clock.before_hand_over(raw));
+                transfers.begin_stop(raw, contacts, context);
+            }
+        }
+    }
+
+    /// Passes the outbox to the transport, which may keep the messages until [`flush`](Self::flush).
+    pub(super) fn send(&mut self) -> Result<(), StopReason> {
+        if self.driver.outbox.is_empty() {
+            return Ok(());
+        }
+        self.is_flush_due = true;
+        call_transport(|| self.transport.enqueue(&mut self.driver.outbox))
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), StopReason> {
+        if mem::take(&mut self.is_flush_due) { call_transport(|| self.transport.flush()) } else { Ok(()) }
+    }
+
+    /// Wakes the node up or lets it quiesce, if necessary. Returns whether that has changed.
+    pub(super) fn update_quiescence(&mut self, is_tick: bool, now: Duration) -> bool {
+        // A leadership guard needs heartbeats.
+        let keeps_guard = self.shared.wants_guard() && self.driver.raw.role() == StateRole::Leader;
+        let has_turned = self.quiescence.update(
+            &mut self.driver,
+            is_tick,
+            now,
+            keeps_guard || self.notices.due().is_some(),
+        );
+        if has_turned {
+            self.ticker = Ticker::new(self.driver.context.options.tick, now);
+            // A server may have thousands of quiesced nodes, which should not keep the room of their largest batch.
+            self.driver.shrink_to_fit();
+            self.applier.queue.with_jobs(VecDeque::shrink_to_fit);
+            if let Writing::OnThread(task) = &self.writer {
+                task.queue.with_jobs(VecDeque::shrink_to_fit);
+            }
+        }
+        has_turned
+    }
+
+    /// Has another thread write the next snapshot, if there is one. The previous one has ended.
+    pub(super) fn begin_snapshot_task(&mut self) {
+        let Some(task) = self.driver.snapshots.task.take() else { return };
+        let (to_loop, alive) = (self.shared.to_loop.clone(), Arc::clone(&self.snapshots.alive));
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let own = Arc::clone(&is_cancelled);
+        let write = move || {
+            to_loop.control(Control::SnapshotMade(Box::new(task.run(own))));
+            drop(alive);
+        };
+        match self.snapshots.pool.run(Box::new(write)) {
+            Ok(number) => self.snapshots.latest = Some((number, is_cancelled)),
+            Err(error) => {
+                let made = SnapshotMade { result: Err(error.to_string()), is_copy: false };
+                self.shared.to_loop.control(Control::SnapshotMade(Box::new(made)));
+            }
+        }
+    }
+
+    /// Records in `timers` when the node must run again even if nothing arrives.
+    pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
+        let tick = (!self.quiescence.is_quiesced()).then(|| self.ticker.next());
+        let (next, key) = (tick.into_iter().chain(self.notices.due()).min(), self.shared.to_loop.node);
+        if next != self.timer {
+            if let Some(before) = mem::replace(&mut self.timer, next) {
+                timers.remove(&(before, key));
+            }
+            timers.extend(next.map(|next| (next, key)));
+        }
+    }
+
+    /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody waits for them.
+    pub(super) fn warn_if_slow(&self, took: Duration) {
+        let context = &self.driver.context;
+        let (took, heartbeat) =
+            (took.as_millis(), context.options.tick.as_millis() * u128::from(context.heartbeat_ticks));
+        if took > heartbeat {
+            event!(
+                context.conditions,
+                "slow_loop",
+                "one iteration of the main loop took {took} ms, and a heartbeat is due every {heartbeat} ms, so other nodes may \
+                 elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
+            );
+        }
+    }
+
+    /// Stops the node. The writer and the applier still execute the jobs that they have, but after a failure the applier does not.
+    pub(super) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
+        let (logger, has_failed) =
+            (self.driver.context.logger(), !matches!(reason, StopReason::Requested | StopReason::Removed));
+        if matches!(reason, StopReason::Requested) {
+            info!(logger, "{reason}");
+            self.driver.outbox.extend(mem::take(&mut self.notices).into_held());
+            // If the transport panics now, there is nothing left to do about it.
+            let _sent = self.send().and_then(|()| self.flush());
+        } else {
+            error!(logger, "this node cannot continue, and has {reason}");
+        }
+        self.driver.guards.end();
+        self.driver.context.conditions.forget();
+        // Publish the reason first, so that a client that learns of the stop can ask for it.
+        self.shared.record_stopped(reason);
+        if let Some((number, is_cancelled)) = &self.snapshots.latest {
+            is_cancelled.store(true, Ordering::Relaxed);
+            self.snapshots.pool.cancel(*number);
+        }
+        if has_failed {
+            // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.
+            self.applier.give_up();
+        }
+        if self.applier.queue.push(&mut vec![ApplyJob::Sync]) | self.applier.queue.close() {
+            tasks.applies.push(Arc::clone(&self.applier));
+        }
+        if let Writing::OnThread(task) = &self.writer {
+            tasks.writes.extend(task.queue.close().then(|| Arc::clone(task)));
+        }
+    }
+}
+
+/// Catches a panic of the transport, so that the reason for stopping names it and not the library.
+fn call_transport(call: impl FnOnce()) -> Result<(), StopReason> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|payload| StopReason::panicked(Part::Transport, &*payload))
+}

@@ -1,0 +1,191 @@
+//! The data that a node shares with its handles.
+
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use super::{
+    applier::{activity::Activity, machine::Check},
+    clock::SystemClock,
+    driver::Driver,
+    error::StopReason,
+    event::{Event, LoopSender, PeerEvent, Request},
+    guard::SharedGuard,
+    node_metrics::NodeMetrics,
+    request::outcome::RefusalReason,
+    status::NodeStatus,
+};
+use crate::{consensus::NodeId, env::sync::Mutex, metrics::AddedSources, util::notifier::Notifier};
+
+/// The room in a full queue for events that are [sent only once](PeerEvent::is_sent_once).
+const RESERVED_EVENTS: usize = 64;
+
+pub(crate) struct Shared {
+    pub(super) id: NodeId,
+    pub(super) to_loop: LoopSender,
+    pub(super) requests: QueueLimit,
+    pub(super) messages: QueueLimit,
+    pub(super) check: Check,
+    /// The node's clock.
+    pub(super) clock: SystemClock,
+    pub(super) tick: Duration,
+    pub(super) election_ticks: u64,
+    /// The status that the loop has last published.
+    status: Mutex<NodeStatus>,
+    stopped: OnceLock<StopReason>,
+    /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
+    pub(super) notifier: Notifier,
+    pub(super) activity: Arc<Activity>,
+    wants_guard: AtomicBool,
+    pub(super) metrics: Arc<NodeMetrics>,
+    /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
+    pub(super) metric_sources: OnceLock<Arc<AddedSources>>,
+}
+
+/// Limits the number of events of one kind that wait for a node.
+pub(super) struct QueueLimit {
+    max: usize,
+    queued: AtomicUsize,
+    rejected: AtomicU64,
+}
+
+impl QueueLimit {
+    const fn new(max: usize) -> Self {
+        Self { max, queued: AtomicUsize::new(0), rejected: AtomicU64::new(0) }
+    }
+
+    /// Returns whether there is room for another event, with `reserve` more than usual. If so, the loop calls
+    /// [`release`](Self::release) for it.
+    fn acquire(&self, reserve: usize) -> bool {
+        let add = |queued| (queued < self.max.saturating_add(reserve)).then_some(queued + 1);
+        let has_room = self.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if !has_room {
+            self.rejected.fetch_add(1, Ordering::Relaxed);
+        }
+        has_room
+    }
+
+    pub(super) fn release(&self) {
+        self.queued.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    pub(super) fn new(
+        driver: &Driver,
+        to_loop: LoopSender,
+        clock: SystemClock,
+        metrics: Arc<NodeMetrics>,
+    ) -> Self {
+        let options = &driver.context.options;
+        Self {
+            id: driver.raw.id(),
+            to_loop,
+            requests: QueueLimit::new(options.max_pending_requests),
+            messages: QueueLimit::new(options.overrides.max_pending_messages),
+            check: driver.proposals.check,
+            clock,
+            tick: options.tick,
+            election_ticks: driver.context.election_ticks,
+            status: Mutex::new(driver.status()),
+            stopped: OnceLock::new(),
+            notifier: Notifier::default(),
+            activity: Arc::clone(&driver.dispatch.activity),
+            wants_guard: AtomicBool::new(false),
+            metrics,
+            metric_sources: OnceLock::new(),
+        }
+    }
+
+    /// Sends a request to the loop, or refuses it.
+    pub(super) fn request(&self, request: Request) {
+        if self.stopped.get().is_some() {
+            self.refuse(request, RefusalReason::Stopped);
+        } else if self.requests.acquire(0) {
+            self.to_loop.send(Event::Request(request));
+        } else {
+            self.refuse(request, RefusalReason::Busy);
+        }
+    }
+
+    /// Refuses a request, and names the last published leader.
+    pub(super) fn refuse(&self, request: Request, reason: RefusalReason) {
+        let leader = self.status.lock().core.leader;
+        // A node that has stopped is not the leader any more, even if it was when it last published its status.
+        request
+            .refuse(reason, leader.filter(|leader| reason != RefusalReason::Stopped || *leader != self.id));
+    }
+
+    /// Sends an event of the transport to the loop, or drops it if too many wait.
+    pub(super) fn deliver(&self, event: PeerEvent) {
+        let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
+        if self.stopped.get().is_none() && self.messages.acquire(reserve) {
+            self.to_loop.send(Event::Peer(event));
+        }
+    }
+
+    pub(crate) fn publish(&self, status: NodeStatus) {
+        let mut published = self.status.lock();
+        let is_news = status.is_news_after(&published);
+        let before = std::mem::replace(&mut *published, status);
+        // The old status may close the file of a snapshot, which must not hold the lock.
+        drop((published, before));
+        if is_news {
+            self.notifier.tell();
+        }
+    }
+
+    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick, so a node
+    /// does it only after the first call.
+    pub(crate) fn want_guard(&self) {
+        self.wants_guard.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn wants_guard(&self) -> bool {
+        self.wants_guard.load(Ordering::Relaxed)
+    }
+
+    /// Returns the leadership guard that was last published.
+    pub(crate) fn guard(&self) -> Option<Arc<SharedGuard>> {
+        self.status.lock().guard.clone()
+    }
+
+    /// See [`Handle::is_idle`](crate::Handle::is_idle).
+    pub(crate) fn is_idle(&self) -> bool {
+        let status = self.status.lock();
+        status.is_quiesced && status.failure.is_none() && self.stopped.get().is_none()
+    }
+
+    /// Returns the last published status, with the newest values that are known without the loop.
+    pub(crate) fn status(&self) -> NodeStatus {
+        let mut status = self.status.lock().clone();
+        status.stopped = self.stop_reason();
+        if status.stopped.is_none() {
+            status.queued_requests = self.requests.queued.load(Ordering::Relaxed);
+            status.queued_messages = self.messages.queued.load(Ordering::Relaxed);
+        }
+        status.counters.messages_dropped = self.messages.rejected.load(Ordering::Relaxed);
+        status.counters.requests_refused += self.requests.rejected.load(Ordering::Relaxed);
+
+        status
+    }
+
+    /// Returns the number of requests and messages that were dropped because too many were waiting.
+    pub(crate) fn rejected_count(&self) -> u64 {
+        self.requests.rejected.load(Ordering::Relaxed) + self.messages.rejected.load(Ordering::Relaxed)
+    }
+
+    /// Records why the node has stopped. Only the first reason is kept.
+    pub(crate) fn record_stopped(&self, reason: StopReason) {
+        self.stopped.get_or_init(|| reason);
+        self.notifier.tell();
+    }
+
+    pub(crate) fn stop_reason(&self) -> Option<StopReason> {
+        self.stopped.get().cloned()
+    }
+}

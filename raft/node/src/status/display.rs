@@ -1,0 +1,103 @@
+//! Prints a node's status as text: a line for the node, a line for each member, and a line for each condition.
+
+use serde::Serialize as _;
+use std::fmt;
+
+use super::{MemberStatus, NodeStatus, ReplicaRole};
+use crate::{
+    consensus::{NodeId, ProgressState, StateRole},
+    health::Condition,
+    util::millis,
+};
+
+impl fmt::Display for NodeStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let core = &self.core;
+        if let Some(reason) = &self.stopped {
+            // The node's information about the other members is out of date.
+            return write!(f, "{} {reason}", core.id);
+        }
+        let (last, committed, applied) = (core.last_index, core.hard_state.commit, self.applied());
+        let quiesced = if self.is_quiesced { ", quiesced" } else { "" };
+        write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
+        write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
+        for member in self.members() {
+            write!(f, "\n  {}: {}", member.id, member.role)?;
+            member
+                .matched
+                .iter()
+                .try_for_each(|matched| write!(f, ", {} behind", last.0.saturating_sub(*matched)))?;
+            member.last_heard_ms.iter().try_for_each(|time| write!(f, ", heard {time} ms ago"))?;
+            member.state().iter().try_for_each(|state| write!(f, ", {state}"))?;
+        }
+        self.conditions().iter().try_for_each(|condition| write!(f, "\n  ! {condition}"))
+    }
+}
+
+impl NodeStatus {
+    /// Returns the members of the cluster, as this node sees them.
+    #[must_use]
+    pub fn members(&self) -> Vec<MemberStatus> {
+        self.core.membership.members().map(|member| self.member(member)).collect()
+    }
+
+    fn member(&self, id: NodeId) -> MemberStatus {
+        let core = &self.core;
+        let progress = core.progress.iter().find(|(node, _)| *node == id && id != core.id).map(|(_, it)| it);
+        // A leader counts its own copy of an entry only when that is durable.
+        let own = (id == core.id && core.role == StateRole::Leader).then_some(core.durable);
+        MemberStatus {
+            id,
+            role: self.role_of(id),
+            matched: progress.map(|it| it.matched).or(own).map(|index| index.0),
+            progress: progress.map(|it| it.state),
+            last_heard_ms: self
+                .last_heard
+                .iter()
+                .find(|(node, _)| *node == id)
+                .map(|(_, time)| millis(*time)),
+            is_silent: self.silent_members.contains(&id),
+        }
+    }
+
+    /// Returns the role of a member, or of this node.
+    pub fn role_of(&self, member: NodeId) -> ReplicaRole {
+        let (core, is_own) = (&self.core, member == self.core.id);
+        match member {
+            _ if is_own && self.stopped.is_some() => ReplicaRole::Stopped,
+            _ if is_own && matches!(core.role, StateRole::Candidate | StateRole::PreCandidate) => {
+                ReplicaRole::Candidate
+            }
+            _ if core.leader == Some(member) => ReplicaRole::Leader,
+            _ if core.membership.voters.incoming.contains(member) => ReplicaRole::Follower,
+            _ if core.membership.voters.outgoing.contains(member) => ReplicaRole::Leaving,
+            _ => ReplicaRole::Learner,
+        }
+    }
+
+    /// Returns what is wrong with the node, the most severe first. On a `Server`, this includes what is wrong
+    /// with its disk and its connections. Unlike the fields, the list is that of the time of this call.
+    #[must_use]
+    pub fn conditions(&self) -> Vec<Condition> {
+        self.conditions.list()
+    }
+}
+
+impl MemberStatus {
+    /// Says in words what the leader does for this member, if this is the view of the leader.
+    #[must_use]
+    pub fn state(&self) -> Option<&'static str> {
+        Some(match self.progress? {
+            _ if self.is_silent => "silent",
+            ProgressState::Probe => "probing",
+            ProgressState::Replicate => "replicating",
+            ProgressState::Snapshot => "receiving a snapshot",
+        })
+    }
+}
+
+impl fmt::Display for ReplicaRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}

@@ -1,0 +1,145 @@
+//! What the tests of the runtime share: a state machine, clients, and ways to execute jobs at once.
+
+use std::{
+    io::{self, Read},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{
+    StopReason, Ticket,
+    applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
+    internals::{Check, Completion, Machine, MachineStatus},
+    job_queue::JobQueue,
+    request::batch::Waiter,
+    writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
+};
+use crate::{
+    consensus::{Entry, EntryId, LogIndex, SnapshotWriter, StorageWriter},
+    state_machine::{RestoreError, StateError, StateMachine, UnknownCommand},
+};
+
+/// A list of lines, one for each command. It does not know the command `newer`.
+/// Its snapshot consists of the lines, each with a line feed.
+#[derive(Default)]
+pub(super) struct Journal {
+    pub(super) lines: Vec<String>,
+}
+
+impl StateMachine for Journal {
+    /// The number of lines, including the new one.
+    type Response = usize;
+    type Query = ();
+    type Answer = Vec<String>;
+
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+        self.lines.push(String::from_utf8_lossy(command).into_owned());
+        self.lines.len()
+    }
+
+    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
+        if &**command == b"newer" { Err(UnknownCommand::new("it is of a newer version")) } else { Ok(()) }
+    }
+
+    fn query(&self, (): ()) -> Vec<String> {
+        self.lines.clone()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let lines = self.lines.clone();
+        Box::new(move |output| lines.iter().try_for_each(|line| writeln!(output, "{line}")))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        self.lines = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
+        Ok(())
+    }
+}
+
+/// Adds to a state machine what only the replica of a server has: it counts batches, and the command `epoch 5` begins epoch 5.
+#[derive(Default)]
+pub(super) struct Extended<S> {
+    pub(super) inner: S,
+    pub(super) batches: Arc<AtomicUsize>,
+    epoch: u64,
+}
+
+impl<S: Machine> Machine for Extended<S> {
+    type Response = S::Response;
+    type Query = S::Query;
+    type Answer = S::Answer;
+
+    fn check(&self) -> Check {
+        self.inner.check()
+    }
+
+    fn apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, StopReason> {
+        self.epoch = if entry.data() == "epoch 5" { 5 } else { self.epoch };
+        self.inner.apply(entry)
+    }
+
+    fn query(&self, query: S::Query) -> S::Answer {
+        self.inner.query(query)
+    }
+
+    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+        self.inner.snapshot(is_backup)
+    }
+
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        self.inner.restore(last, snapshot)
+    }
+
+    fn end_batch(&mut self) -> Result<(), StateError> {
+        self.batches.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn status(&self) -> MachineStatus {
+        MachineStatus { epoch: self.epoch, ..MachineStatus::default() }
+    }
+}
+
+/// Returns the waiter of a client with one request, and its ticket.
+pub(super) fn one<T: Send + 'static>() -> (Waiter, Ticket<T>) {
+    let (completion, ticket) = Completion::ticket();
+    (Waiter::new(1, |outcomes| completion.fill(outcomes.only())), ticket)
+}
+
+/// Returns the waiter of a client that has made `count` requests together, and its ticket.
+pub(super) fn many<T: Send + 'static>(count: usize) -> (Waiter, Ticket<Vec<T>>) {
+    let (completion, ticket) = Completion::ticket();
+    (Waiter::new(count, |outcomes| completion.fill(outcomes.all())), ticket)
+}
+
+pub(super) fn queue_of<J>(jobs: impl IntoIterator<Item = J>) -> JobQueue<J> {
+    let queue = JobQueue::new();
+    let _is_due = queue.push(&mut jobs.into_iter().collect());
+    queue
+}
+
+impl<S: Machine> Applier<S> {
+    /// Executes all `jobs`.
+    pub(crate) fn run_all(
+        &mut self,
+        jobs: impl IntoIterator<Item = ApplyJob>,
+    ) -> Result<ApplyReport, StopReason> {
+        self.run(&queue_of(jobs), Duration::MAX)
+    }
+}
+
+impl<W: StorageWriter> Writer<W> {
+    /// Executes all `jobs`, and makes them durable.
+    pub(crate) fn run(
+        &mut self,
+        jobs: impl IntoIterator<Item = WriteJob>,
+    ) -> Result<WriteReport, StopReason> {
+        self.stage(jobs.into_iter().collect());
+        self.sync()
+    }
+}

@@ -1,0 +1,32 @@
+//! The deadlines of operations on the network.
+
+use std::time::Duration;
+
+use crate::env::Instant;
+
+/// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from now.
+const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// The time at which an operation on the network fails.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Deadline(Instant);
+
+impl Deadline {
+    pub(crate) fn after(wait: Duration) -> Self {
+        Self(Instant::now() + wait.min(WAIT_MAX))
+    }
+
+    pub(crate) fn instant(self) -> Instant {
+        self.0
+    }
+
+    /// Returns the remaining time, or `None` if the deadline has passed. The result is never zero, which sockets would
+    /// take for "no limit".
+    pub(super) fn remaining(self) -> Option<Duration> {
+        Some(self.0 - Instant::now()).filter(|remaining| !remaining.is_zero())
+    }
+
+    pub(crate) fn has_passed(self) -> bool {
+        self.remaining().is_none()
+    }
+}

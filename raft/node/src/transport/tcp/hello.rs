@@ -1,0 +1,268 @@
+//! The hello, which is the first message in each direction of a connection.
+//!
+//! `docs/wire-format.md` specifies the format. All hellos have the same length, so no memory is allocated for an
+//! unknown caller.
+
+use std::{
+    fmt,
+    io::{self, Read},
+    time::Duration,
+};
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::{
+    connect_error::{ConnectError, Damaged},
+    statistics::ConnectionRefusal,
+};
+use crate::consensus::NodeId;
+
+/// The size of a hello.
+pub(super) const LENGTH: usize = 64;
+const VERSION_OFFSET: usize = 8;
+pub(super) const CODE_OFFSET: usize = 10;
+const IDENTITY_OFFSET: usize = 12;
+const CHECKSUM_OFFSET: usize = 60;
+/// The version of the protocol.
+const VERSION: u16 = 1;
+/// The code in the hello of a caller that is not a node, such as a client.
+pub(super) const CLIENT: u8 = 4;
+/// The code of an answer that accepts the connection.
+pub(super) const ACCEPTED: u8 = 0;
+
+const MAGIC: [u8; 8] = *b"quorate\n";
+/// The first bytes of a node that uses a secret.
+pub(super) const SECRET_MAGIC: [u8; 8] = *b"quorate+";
+
+/// The identity with which a node introduces itself, as the caller and as the callee.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Identity {
+    /// The id of the cluster. It can be any number, but must be the same on all nodes. It prevents connections between
+    /// different clusters when addresses are mixed up.
+    pub cluster: u64,
+    /// The node's id.
+    pub node: NodeId,
+    /// A random number that was chosen when the node's storage was created, and is stored there. If a node comes back
+    /// with another one, it has lost its data, including votes and entries that it had acknowledged. Its peers then
+    /// refuse it.
+    ///
+    /// Take it from `DiskStorage::incarnation`. For storage in memory, draw a new
+    /// random number whenever you create the storage. **With a constant, nobody notices the loss.**
+    pub incarnation: u64,
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of cluster {:016x} (incarnation {:016x})", self.node, self.cluster, self.incarnation)
+    }
+}
+
+/// The first message of either side. It names the sender, and the node that the sender expects to talk to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Hello {
+    /// In the caller's hello, its [`Purpose`] or [`CLIENT`]. In the answer, [`ACCEPTED`] or the reason for refusing the
+    /// connection.
+    pub(super) code: u8,
+    pub(super) own: Identity,
+    pub(super) other: NodeId,
+    /// The maximum size of a message that the sender of the hello accepts.
+    pub(super) max_message_bytes: usize,
+    /// How long the sender waits for data before it considers the connection broken.
+    pub(super) idle: Duration,
+    /// A random number that the sender's transport chose when it was started. It tells two processes with the same data
+    /// apart.
+    pub(super) boot_id: u64,
+}
+
+/// How a connection is protected. Its first bytes show this.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Protection {
+    /// The hello is not encrypted.
+    None,
+    /// Both sides first prove that they know the secret.
+    Secret,
+    /// The connection uses TLS.
+    Tls,
+}
+
+impl Protection {
+    /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a node.
+    fn of(first: &[u8]) -> Option<Self> {
+        match first {
+            _ if first.starts_with(&MAGIC) => Some(Self::None),
+            _ if first.starts_with(&SECRET_MAGIC) => Some(Self::Secret),
+            // A TLS handshake or alert.
+            [0x16 | 0x15, 3, ..] => Some(Self::Tls),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Protection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::None => "neither a secret nor TLS",
+            Self::Secret => "a secret",
+            Self::Tls => "TLS",
+        })
+    }
+}
+
+/// The purpose of a connection between nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    /// Sends messages until the connection breaks.
+    Messages = 1,
+    /// Sends one snapshot, or the part of it that the receiver still needs.
+    Snapshot = 3,
+}
+
+impl Purpose {
+    pub(super) const fn code(self) -> u8 {
+        self as u8
+    }
+
+    pub(super) fn of(code: u8) -> Option<Self> {
+        [Self::Messages, Self::Snapshot].into_iter().find(|purpose| purpose.code() == code)
+    }
+}
+
+/// A node whose hello was accepted.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub(super) node: NodeId,
+    pub(super) purpose: Purpose,
+    /// Whether this node sends to the caller.
+    pub(super) is_peer: bool,
+    /// After this time without an answer, it closes the connection.
+    pub(super) idle: Duration,
+}
+
+impl Hello {
+    pub(super) fn to_bytes(self) -> [u8; LENGTH] {
+        let mut bytes = first_bytes(MAGIC, self.code);
+        let mut fields = &mut bytes[IDENTITY_OFFSET..];
+        fields.put_u64(self.own.cluster);
+        fields.put_u64(self.own.node.0);
+        fields.put_u64(self.own.incarnation);
+        fields.put_u64(self.other.0);
+        fields.put_u32(self.max_message_bytes.try_into().unwrap_or(u32::MAX));
+        fields.put_u32(self.idle.as_millis().try_into().unwrap_or(u32::MAX));
+        fields.put_u64(self.boot_id);
+        let checksum = crc32fast::hash(&bytes[..CHECKSUM_OFFSET]);
+        bytes[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_be_bytes());
+        bytes
+    }
+
+    /// Waits for the hello of the other side. It has the same format inside an encrypted connection.
+    pub(super) fn read(reader: &mut impl Read) -> Result<Self, ConnectError> {
+        let bytes = read_first_bytes(reader, Protection::None)?;
+        if crc32fast::hash(&bytes[..CHECKSUM_OFFSET]).to_be_bytes() != bytes[CHECKSUM_OFFSET..] {
+            return Err(io::Error::from(Damaged).into());
+        }
+        let mut fields = &bytes[IDENTITY_OFFSET..];
+        let (cluster, node, incarnation) = (fields.get_u64(), NodeId(fields.get_u64()), fields.get_u64());
+        Ok(Self {
+            code: bytes[CODE_OFFSET],
+            own: Identity { cluster, node, incarnation },
+            other: NodeId(fields.get_u64()),
+            max_message_bytes: fields.get_u32().try_into().unwrap_or(usize::MAX),
+            idle: Duration::from_millis(fields.get_u32().into()),
+            boot_id: fields.get_u64(),
+        })
+    }
+}
+
+/// Returns the first bytes of either side, with only the fields that all versions and both protections share.
+pub(super) fn first_bytes(magic: [u8; 8], code: u8) -> [u8; LENGTH] {
+    let mut bytes = [0; LENGTH];
+    bytes[..VERSION_OFFSET].copy_from_slice(&magic);
+    bytes[VERSION_OFFSET..CODE_OFFSET].copy_from_slice(&VERSION.to_be_bytes());
+    bytes[CODE_OFFSET] = code;
+    bytes
+}
+
+/// Reads the first bytes of the other side, and checks its protection and its version. Their number is the same with and
+/// without a secret. So each side can report that the other one uses a different protection.
+pub(super) fn read_first_bytes(
+    reader: &mut impl Read,
+    ours: Protection,
+) -> Result<[u8; LENGTH], ConnectError> {
+    let mut bytes = Vec::with_capacity(LENGTH);
+    let read = reader.take(LENGTH as u64).read_to_end(&mut bytes);
+    let protection = Protection::of(&bytes);
+    // Check this even if the hello is incomplete, because a refusal over TLS is shorter.
+    if let Some(theirs) = protection.filter(|theirs| *theirs != ours) {
+        return Err(ConnectionRefusal::Protection.error(format!(
+            "it uses {theirs}, and this program {ours}: set `secret_file` in all servers and clients of the cluster, \
+             or use TLS in all of them"
+        )));
+    }
+    read?;
+    let bytes: [u8; LENGTH] = bytes.try_into().map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+    if protection.is_none() {
+        return Err(wrong_protocol());
+    }
+    match (&bytes[VERSION_OFFSET..]).get_u16() {
+        VERSION => Ok(bytes),
+        theirs => Err(ConnectionRefusal::Version.error(format!(
+            "it uses version {theirs} of the protocol, and this node version {VERSION}: run releases that support \
+             the same version"
+        ))),
+    }
+}
+
+pub(super) fn wrong_protocol() -> ConnectError {
+    ConnectionRefusal::Foreign
+        .error("the program at this address does not use this protocol: check the address")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files;
+
+    fn hello() -> Hello {
+        let own = Identity { cluster: 0x0102_0304_0506_0708, node: NodeId(9), incarnation: u64::MAX };
+        let code = Purpose::Snapshot.code();
+        Hello {
+            code,
+            own,
+            other: NodeId(10),
+            max_message_bytes: 0x0a0b_0c0d,
+            idle: Duration::from_secs(3),
+            boot_id: 0x1112_1314_1516_1718,
+        }
+    }
+
+    #[test]
+    fn a_hello_survives_its_way() {
+        files::expect_today("hellos-1", &[("hello", hello().to_bytes().to_vec())]);
+        assert_eq!(Hello::read(&mut &hello().to_bytes()[..]).unwrap(), hello());
+    }
+
+    #[test]
+    fn the_bytes_are_those_of_the_table() {
+        let bytes = hello().to_bytes();
+        assert_eq!(bytes[..12], *b"quorate\n\0\x01\x03\0");
+        assert_eq!(bytes[12..20], [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(bytes[20..28], [0, 0, 0, 0, 0, 0, 0, 9]);
+        assert_eq!(bytes[28..36], [0xff; 8]);
+        assert_eq!(bytes[36..52], [0, 0, 0, 0, 0, 0, 0, 10, 10, 11, 12, 13, 0, 0, 11, 184]);
+        assert_eq!(bytes[52..60], [0x11, 0x12, 0x13, 0x14, 0x15, 0x16, 0x17, 0x18]);
+    }
+
+    #[test]
+    fn a_hello_that_was_changed_is_none() {
+        for at in 0..LENGTH {
+            let mut bytes = hello().to_bytes();
+            bytes[at] ^= 1;
+            let expected = match at {
+                0..VERSION_OFFSET => ConnectionRefusal::Foreign,
+                VERSION_OFFSET..CODE_OFFSET => ConnectionRefusal::Version,
+                _ => ConnectionRefusal::Damaged,
+            };
+            assert_eq!(Hello::read(&mut &bytes[..]).unwrap_err().refusal(), expected, "byte {at}");
+        }
+    }
+}

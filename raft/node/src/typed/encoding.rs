@@ -1,0 +1,160 @@
+//! The encoding of commands, replies and states: the byte `0x02`, and then the value in CBOR (RFC 8949).
+//! `docs/wire-format.md` specifies how serde's types are written.
+//!
+//! The crate `cbor4ii` reads and writes the items of CBOR. Its own mapping to serde is not used, because like all others
+//! it turns `Some(None)` into `None`, has no limit of depth for encoding, and does not report ignored fields.
+//!
+//! No mapping can preserve every value, because serde's attributes can make `Serialize` and `Deserialize` disagree. So
+//! each value is decoded again when it is encoded, and compared with the original by its [`fingerprint`].
+
+mod depth;
+mod deserializer;
+mod digest;
+mod error;
+mod input;
+mod serializer;
+#[cfg(test)]
+mod tests;
+mod unknown_fields;
+
+use std::{
+    borrow::Borrow,
+    io::{self, BufReader, Read, Write},
+};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use self::{
+    deserializer::Deserializer,
+    digest::fingerprint,
+    error::{Error, reason},
+    input::{Input, Lent},
+    serializer::{Overflow, serialize},
+};
+pub use self::{digest::Digest, error::EncodingError};
+use super::verify::write_and_verify;
+
+const FORMAT: u8 = 0x02;
+
+/// The tag for a `Some` around null, which would otherwise be read as `None`. Its bytes are the letters "Some".
+const SOME_TAG: u64 = 0x536f_6d65;
+
+/// The tag for a byte string that stands for an array of `u8` (RFC 8746).
+const BYTE_LIST_TAG: u64 = 64;
+
+/// The size of the buffers for reading and writing snapshots.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// The number of bytes that may be decoded to find the [unknown fields](unknown_fields) of a new command.
+const PROBED_BYTES_MAX: usize = 64 << 20;
+
+/// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
+const OTHER_VALUE: &str = "it is decoded as another value";
+
+/// Encodes a value, and verifies that decoding returns the same one. Programs need this only if they propose commands
+/// as bytes, for example through a [`Handle`](crate::Handle), or store values in a database.
+///
+/// # Errors
+/// [`EncodingError`] if the value [would not be preserved](super#which-types).
+pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, EncodingError> {
+    encode_within::<T>(value, usize::MAX)
+}
+
+/// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large that encoding all
+/// of it would stall its replica.
+pub fn encode_within<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+    max_bytes: usize,
+) -> Result<Bytes, EncodingError> {
+    // Commands and replies stay in memory for a while, so give the spare capacity back.
+    Ok(encode_to_vec::<T>(value, max_bytes)?.into_boxed_slice().into())
+}
+
+/// Like [`encode_within`], for bytes that are copied elsewhere soon. Most values need only one allocation.
+pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+    max_bytes: usize,
+) -> Result<Vec<u8>, EncodingError> {
+    let mut bytes = Vec::with_capacity(128);
+    serialize::<T>(value.borrow(), &mut bytes, Overflow::Grow { max_bytes })?;
+    let original = fingerprint::<T>(value.borrow())?;
+    // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not three times.
+    drop(value);
+    let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
+    if fingerprint(&decoded)? != original {
+        return Err(EncodingError::NotPreserved(OTHER_VALUE.into()));
+    }
+    Ok(bytes)
+}
+
+/// Decodes a reply or a state. Fields that the type does not have are ignored, as serde does by default.
+///
+/// # Errors
+/// [`EncodingError`] if the bytes are not a value of this type, or if there are more bytes after it.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    Ok(Deserializer::new(Input::Slice(bytes))?.read_all()?)
+}
+
+/// Decodes a command. Unlike [`decode`], this refuses fields that the type does not have: a server that applied the
+/// command without them would do something else than its sender and the other servers expect.
+///
+/// # Errors
+/// The same as [`decode`], and [`EncodingError::UnknownField`].
+pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_known(bytes, usize::MAX)
+}
+
+/// Like [`decode_command`], for a command that is not in the log yet. This limits the work that its sender can cause. A
+/// command in the log must never meet such a limit, because a server that cannot decode it has to stop.
+pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
+    decode_known(bytes, PROBED_BYTES_MAX)
+}
+
+fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) -> Result<T, EncodingError> {
+    let mut deserializer = Deserializer::new(Input::Slice(bytes))?;
+    let command = deserializer.read_all()?;
+    if deserializer.may_have_ignored {
+        unknown_fields::require_known(bytes, &command, budget)?;
+    }
+    Ok(command)
+}
+
+/// Writes the encoded `value` piece by piece, so that the bytes are never all in memory.
+pub(super) fn write<T: Serialize>(value: &T, output: &mut dyn Write) -> io::Result<()> {
+    let mut rest = Vec::new();
+    serialize(value, &mut rest, Overflow::Stream(output))?;
+    output.write_all(&rest)?;
+    output.flush()
+}
+
+/// Like [`write()`], but fails unless the bytes that were written decode to the same value.
+pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
+    value: &T,
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    let decode: fn(&mut dyn Read) -> _ =
+        |source| fingerprint(&read::<T>(source)?).map_err(EncodingError::from);
+    let decoded = write_and_verify(output, |output| write(value, output), decode)?;
+    if decoded.map_err(|error| io::Error::other(not_preserved(error)))? != fingerprint(value)? {
+        return Err(io::Error::other(EncodingError::NotPreserved(OTHER_VALUE.into())));
+    }
+    Ok(())
+}
+
+/// Reads and decodes a value piece by piece, so that the bytes are never all in memory.
+pub(super) fn read<T: DeserializeOwned>(source: &mut dyn Read) -> Result<T, Error> {
+    let lent = Lent::default();
+    let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
+    Deserializer::new(Input::Stream { stream, last_lent: &lent })?.read_all()
+}
+
+/// Returns the error for a value whose own bytes could not be decoded.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the texts of the other errors fit as they are")]
+fn not_preserved(error: EncodingError) -> EncodingError {
+    match error {
+        EncodingError::OtherType(reason) => EncodingError::NotPreserved(reason),
+        EncodingError::TrailingBytes => EncodingError::NotPreserved(reason("only a part of it is decoded")),
+        error => error,
+    }
+}

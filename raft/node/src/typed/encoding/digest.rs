@@ -1,0 +1,459 @@
+//! Hashes a value of a type that implements only `Serialize`. There are two uses:
+//!
+//! - With a [`Digest`], replicas find out whether their states differ. It is compared between programs. So it depends on
+//!   nothing that may change without changing the state: not on the names of types, the widths of integers, or the order
+//!   of fields.
+//! - With a [`fingerprint`], one program finds out whether a value was decoded as it was encoded. It covers everything that
+//!   the value tells a serializer, which is more than its encoding contains. So it changes if an untagged enum is decoded
+//!   as another variant, even though both have the same bytes.
+//!
+//! The order of the elements of sets and maps does not count, because equal `HashSet`s and `HashMap`s differ in it. Serde shows a set
+//! like a list, so only the name of the collection's type tells them apart. The order of a list counts only in a digest. If a `Serialize`
+//! collects a `Vec` from a `HashMap`, a false alarm is tolerable, but a state without snapshots is not.
+//!
+//! Both detect mistakes. They are not meant to resist an attacker, who could send any value anyway.
+
+use std::{
+    any::type_name,
+    collections::BTreeSet,
+    fmt::Display,
+    mem::{self, Discriminant, discriminant},
+    ops::AddAssign,
+};
+
+use serde::ser::{self, Serialize, SerializeSeq as _};
+
+use super::{
+    depth::{Depth, Level},
+    error::{EncodingError, Error},
+};
+
+/// A hash of a state with 64 bits, which replicas compare. It detects mistakes, and is not
+/// meant to resist an attacker.
+///
+/// Digests can be added up, and the order in which they are added does not matter. So the digest of a database is the sum
+/// of those of its rows:
+///
+/// ```
+/// # use quorate_node::typed::Digest;
+/// # fn main() -> Result<(), quorate_node::typed::EncodingError> {
+/// let mut digest = Digest::default();
+/// for (account, balance) in [("ann", 70), ("bob", 30)] {
+///     digest += Digest::of(&("balances", account, balance))?;
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[must_use]
+pub struct Digest {
+    value: u64,
+    /// The hashes of the names and types of all fields that were seen.
+    layout: BTreeSet<u64>,
+}
+
+impl Digest {
+    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and the lists of the standard
+    /// library and of `rpds`, such as `Vec` and `VecDeque`. It does not count in other collections, because equal sets
+    /// and maps must have equal digests.
+    ///
+    /// # Errors
+    /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
+    pub fn of<T: Serialize + ?Sized>(value: &T) -> Result<Self, EncodingError> {
+        let mut hasher = Hasher::<false> { hash: START, depth: Depth::new(), layout: BTreeSet::new() };
+        Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
+    }
+
+    #[doc(hidden)]
+    pub const fn value(&self) -> u64 {
+        self.value
+    }
+
+    /// Returns a hash of the names and types of the fields. If it differs between two programs, their states may differ
+    /// only because one of them has a new field.
+    #[doc(hidden)]
+    pub fn layout(&self) -> u64 {
+        self.layout.iter().fold(START, |hash, field| mix::<false>(hash, *field))
+    }
+}
+
+impl AddAssign for Digest {
+    fn add_assign(&mut self, other: Self) {
+        self.value = self.value.wrapping_add(other.value);
+        self.layout.extend(other.layout);
+    }
+}
+
+/// The hash, and the variant if the value is an enum. Only the latter tells apart untagged variants with equal fields.
+pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
+
+/// Returns the fingerprint of a value that was encoded or decoded, so that its depth is known to be limited.
+pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
+    let mut hasher = Hasher::<true> { hash: START, depth: Depth::UNLIMITED, layout: BTreeSet::new() };
+    Ok((hasher.hash_of(START, value)?, discriminant(value)))
+}
+
+/// Returns whether this is the name of a collection that keeps its elements in the order that the program has chosen.
+fn is_list(type_name: &str) -> bool {
+    let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
+    let name = path.rsplit("::").next().unwrap_or_default();
+    path.starts_with('[')
+        || matches!(name, "Vec" | "VecDeque" | "LinkedList" | "Vector" | "List" | "Queue" | "Stack")
+}
+
+/// Digits of π. Any number without a pattern would do.
+const START: u64 = 0x243f_6a88_85a3_08d3;
+
+/// 2⁶⁴ divided by the golden ratio.
+const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Adds a word to a hash, so that each bit affects all others.
+#[inline]
+#[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
+fn mix<const IS_EXACT: bool>(hash: u64, word: u64) -> u64 {
+    if IS_EXACT {
+        // Each command needs two fingerprints, and one folded product takes less than half the time of the code below.
+        let product = u128::from(hash ^ word) * u128::from(GOLDEN);
+        return product as u64 ^ (product >> 64) as u64;
+    }
+    // The finalizer of SplitMix64. With it, sums of hashes are as good as the hashes themselves.
+    let hash = (hash ^ word).wrapping_add(GOLDEN);
+    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
+}
+
+#[inline]
+fn mix_bytes<const IS_EXACT: bool>(hash: u64, bytes: impl AsRef<[u8]>) -> u64 {
+    let (words, rest) = bytes.as_ref().as_chunks();
+    let hash = mix::<IS_EXACT>(hash, bytes.as_ref().len() as u64);
+    let hash = words.iter().fold(hash, |hash, word| mix::<IS_EXACT>(hash, u64::from_le_bytes(*word)));
+    mix::<IS_EXACT>(hash, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
+}
+
+/// The kinds of values. Their numbers are part of the digest, so add new ones at the end.
+#[derive(Clone, Copy)]
+enum Kind {
+    Bool,
+    Natural,
+    Negative,
+    Float,
+    Text,
+    Bytes,
+    None,
+    Some,
+    Unit,
+    Variant,
+    List,
+    Map,
+    // Only a fingerprint tells these from the kinds above.
+    Signed,
+    Char,
+    Newtype,
+    Tuple,
+    Struct,
+}
+
+/// A serializer that adds a value to its hash. `IS_EXACT` is true for a fingerprint, and false for a digest.
+struct Hasher<const IS_EXACT: bool> {
+    hash: u64,
+    depth: Depth,
+    /// Stays empty for a fingerprint.
+    layout: BTreeSet<u64>,
+}
+
+/// A sequence, tuple, map or struct whose parts are being added.
+struct Parts<'a, const IS_EXACT: bool> {
+    hasher: &'a mut Hasher<IS_EXACT>,
+    /// The combined hashes of the parts so far.
+    parts: u64,
+    /// The hash of the last key of a map.
+    key: u64,
+}
+
+impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
+    /// Returns the hash of `value` alone, beginning with `start`.
+    fn hash_of<T: Serialize + ?Sized>(&mut self, start: u64, value: &T) -> Result<u64, Error> {
+        let outer = mem::replace(&mut self.hash, start);
+        value.serialize(&mut *self)?;
+        Ok(mem::replace(&mut self.hash, outer))
+    }
+
+    fn word(&mut self, kind: Kind, word: u64) -> &mut Self {
+        self.hash = mix::<IS_EXACT>(mix::<IS_EXACT>(self.hash, kind as u64), word);
+        self
+    }
+
+    fn bytes(&mut self, kind: Kind, bytes: impl AsRef<[u8]>) -> &mut Self {
+        self.hash = mix_bytes::<IS_EXACT>(mix::<IS_EXACT>(self.hash, kind as u64), bytes);
+        self
+    }
+
+    /// Adds something that counts only in a fingerprint, such as the name of a type.
+    fn detail(&mut self, kind: Kind, bytes: impl AsRef<[u8]>) -> &mut Self {
+        if IS_EXACT { self.bytes(kind, bytes) } else { self }
+    }
+
+    fn variant(&mut self, name: &str, index: u32, variant: &str) -> &mut Self {
+        // Two variants may have been renamed to the same name, so a fingerprint needs the index.
+        if IS_EXACT {
+            self.bytes(Kind::Variant, name).word(Kind::Variant, index.into())
+        } else {
+            self.bytes(Kind::Variant, variant)
+        }
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
+    fn integer(&mut self, kind: Kind, magnitude: u128) {
+        self.word(kind, magnitude as u64);
+        if let high @ 1.. = (magnitude >> 64) as u64 {
+            self.word(kind, high);
+        }
+    }
+
+    /// Records that the value has a field of the type `T`. `name` is the hash of its name.
+    fn note_field<T: ?Sized>(&mut self, name: u64) {
+        if !IS_EXACT {
+            self.layout.insert(mix_bytes::<IS_EXACT>(name, type_name::<T>()));
+        }
+    }
+
+    fn wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.depth.enter(Level::Wrapper)?;
+        value.serialize(&mut *self)?;
+        self.depth.leave(Level::Wrapper);
+        Ok(())
+    }
+
+    fn begin(&mut self) -> Result<Parts<'_, IS_EXACT>, Error> {
+        self.depth.enter(Level::Container)?;
+        Ok(Parts { hasher: self, parts: 0, key: START })
+    }
+}
+
+impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
+    fn add_ordered<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.parts = self.hasher.hash_of(mix::<IS_EXACT>(START, self.parts), value)?;
+        Ok(())
+    }
+
+    fn add_unordered<T: Serialize + ?Sized>(&mut self, key: u64, value: &T) -> Result<(), Error> {
+        self.parts = self.parts.wrapping_add(self.hasher.hash_of(key, value)?);
+        Ok(())
+    }
+
+    fn add_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add_unordered(START, value)
+    }
+
+    fn add_unnamed<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.hasher.note_field::<T>(START);
+        self.add_ordered(value)
+    }
+
+    fn add_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
+        let name = mix_bytes::<IS_EXACT>(START, name);
+        self.hasher.note_field::<T>(name);
+        // Untagged variants may differ only in the order of their fields, so that counts in a fingerprint.
+        self.add_unordered(if IS_EXACT { name ^ self.parts } else { name }, value)
+    }
+
+    fn finish(self, kind: Kind) {
+        self.hasher.depth.leave(Level::Container);
+        self.hasher.word(kind, self.parts);
+    }
+}
+
+/// Implements methods of the serializer that cannot fail.
+macro_rules! scalars {
+    ($($method:ident($($name:ident: $type:ty),*) => |$hasher:ident| $add:expr;)*) => {$(
+        fn $method(self, $($name: $type),*) -> Result<(), Error> {
+            let $hasher = self;
+            $add;
+            Ok(())
+        }
+    )*};
+}
+
+/// Implements methods of the serializer that pass a number on to the method for the widest type of its kind. A fingerprint
+/// has the bytes of the number instead, and so its width.
+macro_rules! widened {
+    ($($kind:ident, $wide:ident: $($method:ident($type:ty))*;)*) => {$($(
+        fn $method(self, value: $type) -> Result<(), Error> {
+            self.detail(Kind::$kind, value.to_le_bytes());
+            if IS_EXACT { Ok(()) } else { self.$wide(value.into()) }
+        }
+    )*)*};
+}
+
+impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Parts<'a, IS_EXACT>;
+    type SerializeTuple = Parts<'a, IS_EXACT>;
+    type SerializeTupleStruct = Parts<'a, IS_EXACT>;
+    type SerializeTupleVariant = Parts<'a, IS_EXACT>;
+    type SerializeMap = Parts<'a, IS_EXACT>;
+    type SerializeStruct = Parts<'a, IS_EXACT>;
+    type SerializeStructVariant = Parts<'a, IS_EXACT>;
+
+    widened! {
+        Signed, serialize_i128: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64);
+        Natural, serialize_u128: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64);
+        Float, serialize_f64: serialize_f32(f32);
+    }
+
+    scalars! {
+        serialize_bool(value: bool) => |it| it.word(Kind::Bool, value.into());
+        serialize_u128(value: u128) => |it| it.integer(Kind::Natural, value);
+        serialize_i128(value: i128) => |it| it
+            .detail(Kind::Signed, [])
+            .integer(if value < 0 { Kind::Negative } else { Kind::Natural }, value.unsigned_abs());
+        // Processors differ in the bits of the NaN that a calculation returns.
+        serialize_f64(value: f64) =>
+            |it| it.word(Kind::Float, if value.is_nan() && !IS_EXACT { u64::MAX } else { value.to_bits() });
+        serialize_char(value: char) => |it| it.detail(Kind::Char, []).bytes(Kind::Text, value.encode_utf8(&mut [0; 4]));
+        serialize_str(value: &str) => |it| it.bytes(Kind::Text, value);
+        serialize_bytes(value: &[u8]) => |it| it.bytes(Kind::Bytes, value);
+        serialize_none() => |it| it.word(Kind::None, 0);
+        serialize_unit() => |it| it.word(Kind::Unit, 0);
+        serialize_unit_struct(name: &str) => |it| it.detail(Kind::Struct, name).word(Kind::Unit, 0);
+        serialize_unit_variant(name: &str, index: u32, variant: &str) => |it| it.variant(name, index, variant);
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+        self.word(Kind::Some, 0).wrapped(value)
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &str, value: &T) -> Result<(), Error> {
+        self.note_field::<T>(START);
+        self.detail(Kind::Newtype, name).wrapped(value)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        name: &str,
+        index: u32,
+        variant: &str,
+        value: &T,
+    ) -> Result<(), Error> {
+        let mut parts = self.variant(name, index, variant).begin()?;
+        parts.add_unnamed(value)?;
+        parts.finish(Kind::List);
+        Ok(())
+    }
+
+    fn serialize_seq(self, _length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.begin()
+    }
+
+    /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same elements.
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
+        let mut list = self.detail(Kind::List, type_name::<I>()).begin()?;
+        let is_ordered = !IS_EXACT && is_list(type_name::<I>());
+        for element in elements {
+            if is_ordered { list.add_ordered(&element) } else { list.serialize_element(&element) }?;
+        }
+        list.end()
+    }
+
+    /// The type is part of a fingerprint, so that a value that is encoded as its text differs from a string.
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error> {
+        self.detail(Kind::Text, type_name::<T>()).serialize_str(&value.to_string())
+    }
+
+    fn serialize_tuple(self, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.detail(Kind::Tuple, []).begin()
+    }
+
+    fn serialize_tuple_struct(self, name: &str, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.detail(Kind::Tuple, name).begin()
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        name: &str,
+        index: u32,
+        variant: &str,
+        length: usize,
+    ) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.variant(name, index, variant).serialize_tuple(length)
+    }
+
+    fn serialize_map(self, _length: Option<usize>) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.begin()
+    }
+
+    fn serialize_struct(self, name: &str, _length: usize) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.detail(Kind::Struct, name).begin()
+    }
+
+    fn serialize_struct_variant(
+        self,
+        name: &str,
+        index: u32,
+        variant: &str,
+        _length: usize,
+    ) -> Result<Parts<'a, IS_EXACT>, Error> {
+        self.variant(name, index, variant).begin()
+    }
+
+    /// A digest sees the same as the encoding. A fingerprint asks for the compact form, in which an `IpAddr` differs from a string.
+    fn is_human_readable(&self) -> bool {
+        !IS_EXACT
+    }
+}
+
+/// Implements serde's traits for sequences, tuples and structs, which differ only in their names.
+macro_rules! fields {
+    ($($trait:ident::$method:ident($($name:ident)?) => $add:ident, $kind:ident;)*) => {$(
+        impl<const IS_EXACT: bool> ser::$trait for Parts<'_, IS_EXACT> {
+            type Ok = ();
+            type Error = Error;
+
+            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &str,)? value: &T) -> Result<(), Error> {
+                self.$add($($name,)? value)
+            }
+
+            fn end(self) -> Result<(), Error> {
+                self.finish(Kind::$kind);
+                Ok(())
+            }
+        }
+    )*};
+}
+
+fields! {
+    SerializeSeq::serialize_element() => add_element, List;
+    SerializeTuple::serialize_element() => add_unnamed, List;
+    SerializeTupleStruct::serialize_field() => add_unnamed, List;
+    SerializeTupleVariant::serialize_field() => add_unnamed, List;
+    SerializeStruct::serialize_field(name) => add_named, Map;
+    SerializeStructVariant::serialize_field(name) => add_named, Map;
+}
+
+impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
+    type Ok = ();
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
+        self.key = self.hasher.hash_of(START, key)?;
+        // Serde shows a struct with `flatten` as a map, whose keys have this type. Those of collections are owned.
+        if !IS_EXACT && type_name::<T>() == type_name::<str>() {
+            self.hasher.layout.insert(self.key);
+        }
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.add_unordered(self.key, value)
+    }
+
+    fn end(self) -> Result<(), Error> {
+        self.finish(Kind::Map);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! Checks that a node's configuration, its options and its transport fit together.
+
+use crate::{
+    consensus::{Config, NewError},
+    error::StartError,
+    options::Options,
+};
+
+/// The maximum size of a message without its entries.
+const ENVELOPE_BYTES: usize = 4 << 10;
+
+/// Makes the checks that need no storage. The transport carries messages of up to `max_bytes`.
+pub fn check_settings(config: &Config, options: &Options, max_bytes: usize) -> Result<(), StartError> {
+    options.validate()?;
+    config.validate().map_err(NewError::from)?;
+    // A request must be able to outlast an election, which begins after up to two election timeouts.
+    let needed = options.tick.saturating_mul(config.election_ticks).saturating_mul(2);
+    if let Some(timeout) = options.request_timeout.filter(|timeout| *timeout < needed) {
+        return Err(StartError::RequestTimeoutTooShort { timeout, needed });
+    }
+    // The transport must be able to carry the largest message that the node may send. If it dropped an entry that is too
+    // large, the leader would send that again for ever, and could commit nothing after it.
+    for (name, bytes) in
+        [("max_entry_bytes", config.max_entry_bytes), ("max_message_bytes", config.max_message_bytes)]
+    {
+        let needed = bytes.saturating_add(ENVELOPE_BYTES);
+        if needed > max_bytes {
+            return Err(StartError::MessageTooLarge { name, bytes, max: max_bytes, needed });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        Node,
+        consensus::{Envelope, MemStorage, NodeId},
+        tests::Journal,
+        transport::{Transport, tcp::TcpOptions},
+    };
+
+    struct Narrow(usize);
+
+    impl Transport for Narrow {
+        fn send(&mut self, messages: &mut Vec<Envelope>) {
+            messages.clear();
+        }
+
+        fn max_message_bytes(&self) -> usize {
+            self.0
+        }
+    }
+
+    #[test]
+    fn entries_that_no_message_can_carry_are_refused_at_the_start() {
+        let mut config = Config::new(NodeId(1), 1);
+        assert!(
+            check_settings(&config, &Options::default(), TcpOptions::default().max_message_bytes).is_ok()
+        );
+        config.max_entry_bytes = 50 << 20;
+        let refused = check_settings(&config, &Options::default(), 16 << 20).unwrap_err().to_string();
+        assert!(
+            refused.contains("max_entry_bytes is 52428800") && refused.contains("at least 52432896"),
+            "{refused}"
+        );
+        config.max_entry_bytes = 1;
+        config.max_message_bytes = 16 << 20;
+        assert!(check_settings(&config, &Options::default(), 16 << 20).is_err());
+
+        let storage = MemStorage::with_voters([NodeId(1)]);
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let started =
+            Node::start(config, Options::default(), Journal::default(), storage, Narrow(16 << 20), logger);
+        assert!(matches!(started.err(), Some(StartError::MessageTooLarge { name: "max_message_bytes", .. })));
+    }
+}

@@ -1,0 +1,254 @@
+//! Executes jobs with the storage: writes several `Ready`s with one sync (group commit).
+//!
+//! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not reported as
+//! durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait: it contains only data
+//! that are durable already, and it allows the storage to delete old entries and so make room.
+
+use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
+
+use super::error::{Part, StopReason};
+use crate::consensus::{Entries, LogIndex, Ready, Snapshot, StorageError, StorageWriter};
+
+/// A job for the storage.
+#[derive(Debug)]
+pub(crate) enum WriteJob {
+    /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. The other fields were taken out,
+    /// except for the number and `must_sync`.
+    Write(Box<Ready>),
+    /// Install a snapshot that was saved before, and compact the log: see
+    /// [`StorageWriter::compact`](crate::consensus::StorageWriter::compact).
+    Compact {
+        /// The snapshot. Boxed, so that queues of the usual writes take little memory.
+        snapshot: Box<Snapshot>,
+        /// The number of entries that stay in the log although the snapshot contains them.
+        keep: u64,
+        /// See [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
+        retention_bytes: u64,
+    },
+    /// Storage was [full](StorageError::Full). Try the waiting writes again.
+    ReclaimSpace,
+}
+
+impl WriteJob {
+    /// Returns the size of the entries that this job writes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Write(ready) => ready.entries.iter().map(Entries::bytes).sum(),
+            Self::Compact { .. } | Self::ReclaimSpace => 0,
+        }
+    }
+}
+
+/// What the writer has done since its last report.
+#[derive(Debug, Default)]
+pub(crate) struct WriteReport {
+    /// The number of the last `Ready` that was written. This one and all before it are durable.
+    pub(crate) number: u64,
+    pub(crate) readys: u64,
+    pub(crate) entries: u64,
+    pub(crate) syncs: u64,
+    /// The result of installing a snapshot, if there was one: the last index that it contains.
+    pub(crate) compacted: Option<Result<LogIndex, StorageError>>,
+    /// If the storage is full, the reason.
+    pub(crate) shortage: Option<Arc<io::Error>>,
+}
+
+/// A [`Writer`] with a storage of any type.
+pub(crate) trait AnyWriter: Send {
+    /// Passes `jobs` to the storage, in their order. A thread that writes for several nodes does this for all of them
+    /// before the first [`sync`](Self::sync), because their storages may share one log. If the storage fails, `sync` returns
+    /// the error.
+    fn stage(&mut self, jobs: Vec<WriteJob>);
+
+    /// Makes the staged writes durable, with one sync for all (group commit), and reports all work since the last call.
+    ///
+    /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept until a
+    /// later call.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage is never
+    /// used again: all further calls return the same error.
+    fn sync(&mut self) -> Result<WriteReport, StopReason>;
+}
+
+/// Owns the storage, and executes the jobs of its node for it. It may be called on any thread.
+pub(crate) struct Writer<W: StorageWriter> {
+    storage: W,
+    /// Jobs that wait for room, oldest first.
+    waiting: Vec<WriteJob>,
+    /// Writes that were staged and are not durable yet.
+    staged: Staged,
+    /// Whether the next sync has something to do.
+    wants_sync: bool,
+    /// The work since the last report.
+    report: WriteReport,
+    /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an attempt may be
+    /// expensive.
+    shortage: Option<Arc<io::Error>>,
+    failure: Option<StopReason>,
+}
+
+/// The writes that the next sync makes durable.
+#[derive(Default)]
+struct Staged {
+    number: u64,
+    readys: u64,
+    entries: u64,
+    must_sync: bool,
+}
+
+impl<W: StorageWriter> AnyWriter for Writer<W> {
+    fn stage(&mut self, jobs: Vec<WriteJob>) {
+        let _returned_by_sync = self.guard(|writer| writer.execute(jobs.into_iter()));
+    }
+
+    fn sync(&mut self) -> Result<WriteReport, StopReason> {
+        self.guard(|writer| {
+            if std::mem::take(&mut writer.wants_sync) {
+                writer.make_durable()?;
+            }
+            writer.report.shortage = match &writer.shortage {
+                Some(shortage) => Some(shortage.clone()),
+                None => shortage_of(writer.storage.check_space())?,
+            };
+            Ok(std::mem::take(&mut writer.report))
+        })
+    }
+}
+
+impl<W: StorageWriter> Writer<W> {
+    pub(crate) fn new(storage: W) -> Self {
+        Self {
+            storage,
+            waiting: Vec::new(),
+            staged: Staged::default(),
+            wants_sync: false,
+            report: WriteReport::default(),
+            shortage: None,
+            failure: None,
+        }
+    }
+
+    /// Catches panics of the storage, and remembers that it has failed.
+    fn guard<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StopReason>) -> Result<T, StopReason> {
+        if let Some(reason) = &self.failure {
+            return Err(reason.clone());
+        }
+        let result = catch_unwind(AssertUnwindSafe(|| work(self)))
+            .unwrap_or_else(|payload| Err(StopReason::panicked(Part::Storage, &*payload)));
+        self.failure = result.as_ref().err().cloned();
+        result
+    }
+
+    fn execute(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+        if self.shortage.is_none() {
+            self.write_all(jobs)?;
+        } else if self.defer_job(jobs) {
+            self.storage.reclaim_space();
+            let waiting = std::mem::take(&mut self.waiting);
+            self.write_all(waiting.into_iter())?;
+        }
+        Ok(())
+    }
+
+    /// Stages jobs until the storage is full, and keeps the rest for later.
+    fn write_all(&mut self, mut jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
+        debug_assert!(self.waiting.is_empty(), "no write overtakes one that waits for disk space");
+        self.shortage = None;
+        self.wants_sync = true;
+        while let Some(job) = jobs.next() {
+            self.write(job)?;
+            if self.shortage.is_some() {
+                self.defer_job(jobs);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, job: WriteJob) -> Result<(), StopReason> {
+        debug_assert!(self.shortage.is_none(), "nothing is staged after a write that found no space");
+        match job {
+            WriteJob::Write(ready) => {
+                self.shortage = shortage_of(self.storage.stage(&ready))?;
+                if self.shortage.is_some() {
+                    self.waiting.push(WriteJob::Write(ready));
+                } else {
+                    self.staged.add(&ready);
+                }
+            }
+            WriteJob::Compact { snapshot, keep, retention_bytes } => {
+                // The entries that the snapshot contains must be durable before the log is compacted.
+                self.make_durable()?;
+                self.compact(*snapshot, keep, retention_bytes);
+            }
+            WriteJob::ReclaimSpace => self.storage.reclaim_space(),
+        }
+        Ok(())
+    }
+
+    /// Keeps writes until there is room. Returns whether the storage should look for room now.
+    fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
+        let mut is_worth_while = false;
+        for job in jobs {
+            match job {
+                WriteJob::Write(_) => self.waiting.push(job),
+                WriteJob::Compact { snapshot, keep, retention_bytes } => {
+                    is_worth_while |= self.compact(*snapshot, keep, retention_bytes);
+                }
+                WriteJob::ReclaimSpace => is_worth_while = true,
+            }
+        }
+        is_worth_while
+    }
+
+    /// Installs a snapshot. Returns whether this has succeeded.
+    fn compact(&mut self, snapshot: Snapshot, keep: u64, retention_bytes: u64) -> bool {
+        let last = snapshot.last.index;
+        self.storage.retain_kept_entries(retention_bytes);
+        let compacted = self.storage.compact(snapshot, keep);
+        self.report.compacted.insert(compacted.map(|()| last)).is_ok()
+    }
+
+    /// Makes the staged writes durable, unless the storage is full.
+    fn make_durable(&mut self) -> Result<(), StopReason> {
+        if self.staged.must_sync {
+            if let Some(shortage) = shortage_of(self.storage.sync())? {
+                self.shortage = Some(shortage);
+                return Ok(());
+            }
+            self.report.syncs += 1;
+        }
+        let written = std::mem::take(&mut self.staged);
+        self.report.number = self.report.number.max(written.number);
+        self.report.readys += written.readys;
+        self.report.entries += written.entries;
+        Ok(())
+    }
+}
+
+/// If the storage is full, returns the reason and what to do about it. All other errors stop the node.
+fn shortage_of(result: Result<(), StorageError>) -> Result<Option<Arc<io::Error>>, StopReason> {
+    match result {
+        Ok(()) => Ok(None),
+        Err(StorageError::Full(error)) => Ok(Some(Arc::new(error))),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Staged {
+    fn add(&mut self, ready: &Ready) {
+        debug_assert!(ready.number == 0 || ready.number > self.number, "Readys are staged in order");
+        self.number = self.number.max(ready.number);
+        self.readys += 1;
+        self.entries += ready.entries.iter().map(|run| run.len() as u64).sum::<u64>();
+        self.must_sync |= ready.must_sync;
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,152 @@
+//! The thread that writes for all nodes of a host.
+//!
+//! It works in rounds. It takes all nodes that have jobs, and has each storage [stage](crate::consensus::StorageWriter::stage) them.
+//! Then it has each storage [sync](crate::consensus::StorageWriter::sync), and reports the result to the node's loop. If the storages
+//! are parts of one log, the first sync makes the writes of all of them durable, and the others have nothing left to do.
+//!
+//! A snapshot from a leader may be large, and must be copied first. Another thread does that, so that only this node
+//! has to wait for it.
+
+use std::{io, iter, sync::Arc};
+
+use super::{
+    event::{Event, LoopSender},
+    internals::call,
+    job_queue::{JobQueue, Next},
+    node_metrics::NodeMetrics,
+    writer::{AnyWriter, WriteJob},
+};
+use crate::{
+    env::{
+        Instant,
+        channel::{Receiver, Sender, unbounded},
+        sync::Mutex,
+        thread,
+    },
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+};
+
+/// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do not have
+/// to wait too long. A single larger job is allowed.
+const ROUND_BYTES: usize = 1 << 20;
+
+/// Schedules tasks on the writer thread. The thread ends with the last clone and the last task.
+#[derive(Clone)]
+pub(crate) struct WriterThread(Sender<Vec<Arc<WriteTask>>>);
+
+/// The storage of one node, and its jobs.
+pub(crate) struct WriteTask {
+    pub(crate) queue: JobQueue<WriteJob>,
+    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the storage again.
+    writer: Mutex<Option<(Box<dyn AnyWriter>, LatchGuard)>>,
+    to_loop: LoopSender,
+    thread: WriterThread,
+}
+
+impl WriterThread {
+    /// Starts the thread. `pool` are the threads for jobs that take long.
+    pub(crate) fn start(
+        name: String,
+        pool: Arc<BlockingPool>,
+        metrics: Arc<NodeMetrics>,
+    ) -> io::Result<Self> {
+        let (sender, tasks) = unbounded();
+        thread::spawn(name, move || run(&tasks, &pool, &metrics))?;
+        Ok(Self(sender))
+    }
+
+    /// Creates the task of a node.
+    pub(crate) fn task(
+        &self,
+        writer: Box<dyn AnyWriter>,
+        to_loop: LoopSender,
+        alive: LatchGuard,
+    ) -> Arc<WriteTask> {
+        let writer = Mutex::new(Some((writer, alive)));
+        Arc::new(WriteTask { queue: JobQueue::new(), writer, to_loop, thread: self.clone() })
+    }
+
+    /// Adds tasks to the next round.
+    pub(crate) fn schedule(&self, tasks: Vec<Arc<WriteTask>>) {
+        if !tasks.is_empty() {
+            // This cannot fail, because the thread runs for as long as there is a sender.
+            let _queued = self.0.send(tasks);
+        }
+    }
+}
+
+fn run(tasks: &Receiver<Vec<Arc<WriteTask>>>, pool: &Arc<BlockingPool>, metrics: &NodeMetrics) {
+    while let Ok(first) = tasks.recv() {
+        // Tasks that come from now on wait for the next round. Otherwise the first node might wait for ever.
+        let mut round: Vec<_> =
+            iter::once(first).chain(tasks.try_iter().take(tasks.len())).flatten().collect();
+        let begin = Instant::now();
+        round.retain(|task| {
+            let has_snapshot = task.queue.with_jobs(|jobs| jobs.iter().any(is_snapshot));
+            let stays = !has_snapshot || task.stage_on(pool).is_err();
+            if stays {
+                task.stage(has_snapshot);
+            }
+            stays
+        });
+        round.into_iter().for_each(|task| task.sync(begin, metrics));
+    }
+}
+
+/// Returns whether a job has a snapshot that must be copied.
+fn is_snapshot(job: &WriteJob) -> bool {
+    matches!(job, WriteJob::Write(ready) if ready.snapshot.is_some())
+}
+
+impl WriteTask {
+    /// Has another thread stage the jobs, and then schedule the task again.
+    fn stage_on(self: &Arc<Self>, pool: &Arc<BlockingPool>) -> io::Result<()> {
+        let task = Arc::clone(self);
+        let stage = move || {
+            task.stage(true);
+            task.thread.schedule(vec![Arc::clone(&task)]);
+        };
+        pool.run(Box::new(stage)).map(drop)
+    }
+
+    /// Has the storage stage the jobs that one node may write in a round.
+    fn stage(&self, may_take_long: bool) {
+        let mut bytes = 0;
+        let fits = |job: &&WriteJob| {
+            let is_first = bytes == 0;
+            bytes += job.bytes();
+            (is_first || bytes <= ROUND_BYTES) && (may_take_long || !is_snapshot(job))
+        };
+        let jobs = self.queue.with_jobs(|jobs| {
+            let count = jobs.iter().take_while(fits).count();
+            jobs.drain(..count).collect()
+        });
+        if let Some((writer, _)) = &mut *self.writer.lock() {
+            writer.stage(jobs);
+        }
+    }
+
+    /// Makes the staged jobs durable, and reports that. `begin` is the beginning of the round.
+    fn sync(self: Arc<Self>, begin: Instant, metrics: &NodeMetrics) {
+        let synced = self.writer.lock().as_mut().map(|(writer, _)| writer.sync());
+        match synced {
+            Some(Ok(report)) => {
+                if report.syncs > 0 {
+                    metrics.writes.record(begin.elapsed(), report.entries);
+                }
+                self.to_loop.send(Event::Written(report));
+            }
+            Some(Err(reason)) => self.to_loop.send(Event::Stop(reason)),
+            None => {}
+        }
+        match self.queue.end_run(false) {
+            Next::Again => self.thread.schedule(vec![Arc::clone(&self)]),
+            Next::Idle => {}
+            // If the storage panics now, this thread must survive, because it writes for other nodes too.
+            Next::End => call(drop, self.writer.lock().take()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

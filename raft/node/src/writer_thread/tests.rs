@@ -1,0 +1,245 @@
+//! One thread that writes for several nodes: which nodes have to wait for which others.
+
+use std::time::Duration;
+
+use super::*;
+use crate::{
+    consensus::{
+        Entries, Entry, EntryId, MemStorage, Membership, NodeId, Ready, Snapshot, SnapshotData,
+        SnapshotSaver, StorageError, StorageWriter,
+    },
+    env::channel::bounded,
+    error::StopReason,
+    event::NodeKey,
+    util::latch::Ended,
+    writer::Writer,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The calls to the storages of all nodes, in their order.
+type Calls = Arc<Mutex<Vec<String>>>;
+
+/// Records its calls. The first sync, or the first snapshot that it has to copy, notifies the test and waits until the
+/// test continues it.
+struct Disk {
+    name: &'static str,
+    calls: Calls,
+    stands_still: Option<(Sender<()>, Receiver<()>)>,
+    how_it_ends: fn() -> Result<(), StorageError>,
+}
+
+impl Disk {
+    fn stand_still(&mut self) {
+        if let Some((told, may_go_on)) = self.stands_still.take() {
+            told.send(()).unwrap();
+            may_go_on.recv().unwrap();
+        }
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.calls.lock().push(format!("{} ends", self.name));
+    }
+}
+
+impl StorageWriter for Disk {
+    type Reader = MemStorage;
+
+    fn reader(&self) -> MemStorage {
+        MemStorage::with_voters([NodeId(1)])
+    }
+
+    fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
+        if ready.snapshot.is_some() {
+            self.stand_still();
+        }
+        self.calls.lock().push(format!("{} stages {}", self.name, ready.number));
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.stand_still();
+        self.calls.lock().push(format!("{} syncs", self.name));
+        (self.how_it_ends)()
+    }
+
+    fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
+        self.reader().snapshot_saver()
+    }
+
+    fn compact(&mut self, _snapshot: Snapshot, _keep: u64) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
+/// Returns a write job for one entry of `bytes` bytes.
+fn write(number: u64, bytes: usize) -> WriteJob {
+    let entry = Entry::command(EntryId::new(1, number), vec![0; bytes]);
+    let entries = vec![Entries::try_from(vec![entry]).unwrap()];
+    WriteJob::Write(Box::new(Ready { number, must_sync: true, entries, ..Ready::default() }))
+}
+
+struct Bench {
+    thread: WriterThread,
+    calls: Calls,
+}
+
+type Events = Receiver<(NodeKey, Event)>;
+
+/// Does what the loop does with the task of a node.
+struct Node {
+    task: Arc<WriteTask>,
+    ended: Ended,
+}
+
+impl Node {
+    fn send(&self, jobs: impl IntoIterator<Item = WriteJob>) {
+        self.schedule_if(self.task.queue.push(&mut jobs.into_iter().collect()));
+    }
+
+    fn close(self) -> Ended {
+        self.schedule_if(self.task.queue.close());
+        self.ended
+    }
+
+    fn schedule_if(&self, is_due: bool) {
+        self.task.thread.schedule(is_due.then(|| Arc::clone(&self.task)).into_iter().collect());
+    }
+}
+
+impl Bench {
+    fn new() -> Self {
+        let pool = BlockingPool::new("test".to_owned(), 1);
+        Self {
+            thread: WriterThread::start("test".to_owned(), pool, Arc::new(NodeMetrics::new())).unwrap(),
+            calls: Calls::default(),
+        }
+    }
+
+    fn disk(&self, name: &'static str) -> Disk {
+        Disk { name, calls: Arc::clone(&self.calls), stands_still: None, how_it_ends: || Ok(()) }
+    }
+
+    fn add(&self, disk: Disk) -> (Node, Events) {
+        let ((events, receiver), (alive, ended)) = (unbounded(), LatchGuard::new());
+        let task =
+            self.thread.task(Box::new(Writer::new(disk)), LoopSender { node: NodeKey(0), events }, alive);
+        (Node { task, ended }, receiver)
+    }
+
+    /// Adds a node whose first write blocks the thread until the test continues it.
+    fn add_slow(&self, name: &'static str) -> (Node, Sender<()>) {
+        let ((told, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
+        let mut disk = self.disk(name);
+        disk.stands_still = Some((told, may_go_on));
+        let (node, _) = self.add(disk);
+        node.send([write(1, 1)]);
+        has_begun.recv().unwrap();
+        self.calls.lock().clear();
+        (node, go_on)
+    }
+}
+
+/// Returns the number of the last `Ready` in the next report, or the reason why the node must stop.
+fn told(events: &Events) -> Result<u64, StopReason> {
+    match events.recv_timeout(TIMEOUT) {
+        Ok((_, Event::Written(report))) => Ok(report.number),
+        Ok((_, Event::Stop(reason))) => Err(reason),
+        _ => panic!("nothing was told"),
+    }
+}
+
+#[test]
+fn all_nodes_that_wait_stage_before_the_first_of_them_syncs() {
+    let bench = Bench::new();
+    let (_slow, go_on) = bench.add_slow("slow");
+    let nodes = ["a", "b", "c"].map(|name| bench.add(bench.disk(name)));
+    for number in 1..=2 {
+        nodes.iter().for_each(|(node, _)| node.send([write(number, 1)]));
+    }
+    go_on.send(()).unwrap();
+    nodes.iter().for_each(|(_, control)| assert_eq!(told(control).unwrap(), 2));
+    let staged =
+        ["a", "b", "c"].map(|name| [format!("{name} stages 1"), format!("{name} stages 2")]).concat();
+    let synced = ["a syncs", "b syncs", "c syncs"].map(str::to_owned).to_vec();
+    let calls = bench.calls.lock().clone();
+    let calls: Vec<_> = calls.into_iter().filter(|call| !call.starts_with("slow")).collect();
+    assert_eq!(calls, [staged, synced].concat());
+}
+
+#[test]
+fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
+    let bench = Bench::new();
+    let [mut broken, mut panicking] = ["broken", "panicking"].map(|name| bench.disk(name));
+    broken.how_it_ends = || Err(StorageError::Io(io::Error::other("on fire")));
+    panicking.how_it_ends = || panic!("ouch");
+    let ((broken, broken_control), (panicking, panic_control)) = (bench.add(broken), bench.add(panicking));
+    let (sound, control) = bench.add(bench.disk("sound"));
+    for number in 1..=3 {
+        [&broken, &panicking, &sound].iter().for_each(|node| node.send([write(number, 1)]));
+        assert_eq!(told(&control).unwrap(), number);
+    }
+    assert!(told(&broken_control).unwrap_err().to_string().contains("on fire"));
+    assert!(told(&panic_control).unwrap_err().to_string().contains("ouch"));
+    assert!(broken.close().wait(TIMEOUT) && panicking.close().wait(TIMEOUT));
+    let count = |call: &str| bench.calls.lock().iter().filter(|other| *other == call).count();
+    assert_eq!((count("broken syncs"), count("panicking syncs"), count("sound syncs")), (1, 1, 3));
+    assert_eq!((count("broken ends"), count("panicking ends"), count("sound ends")), (1, 1, 0));
+}
+
+#[test]
+fn what_waits_is_written_before_the_end_and_then_the_storage_is_dropped() {
+    let bench = Bench::new();
+    let (_slow, go_on) = bench.add_slow("slow");
+    let (node, _control) = bench.add(bench.disk("a"));
+    node.send([write(7, 1)]);
+    let closed = node.close();
+    go_on.send(()).unwrap();
+    assert!(closed.wait(TIMEOUT));
+    let calls = bench.calls.lock().clone();
+    assert!(calls.ends_with(&["a stages 7", "a syncs", "a ends"].map(str::to_owned)), "{calls:?}");
+
+    let (idle, _control) = bench.add(bench.disk("idle"));
+    assert!(idle.close().wait(TIMEOUT));
+    assert_eq!(bench.calls.lock().last().map(String::as_str), Some("idle ends"));
+}
+
+#[test]
+fn a_node_with_much_to_write_takes_turns_with_the_others() {
+    let bench = Bench::new();
+    let (_slow, go_on) = bench.add_slow("slow");
+    let (busy, busy_control) = bench.add(bench.disk("busy"));
+    busy.send((1..=4).map(|number| write(number, ROUND_BYTES / 2 - 1_000)));
+    let (quiet, control) = bench.add(bench.disk("quiet"));
+    quiet.send([write(1, 1)]);
+    go_on.send(()).unwrap();
+    assert_eq!((told(&busy_control).unwrap(), told(&control).unwrap()), (2, 1));
+    assert_eq!(told(&busy_control).unwrap(), 4);
+}
+
+#[test]
+fn nobody_else_waits_while_a_snapshot_is_copied() {
+    let bench = Bench::new();
+    let ((begun, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
+    let mut disk = bench.disk("lagging");
+    disk.stands_still = Some((begun, may_go_on));
+    let (lagging, lagging_control) = bench.add(disk);
+    let last = EntryId::new(1, 9);
+    let snapshot = Snapshot { last, membership: Membership::default(), data: SnapshotData::default() };
+    let ready = Ready { number: 1, must_sync: true, snapshot: Some(Box::new(snapshot)), ..Ready::default() };
+    lagging.send([WriteJob::Write(Box::new(ready))]);
+    has_begun.recv().unwrap();
+
+    let (other, control) = bench.add(bench.disk("other"));
+    other.send([write(1, 1)]);
+    assert_eq!(told(&control).unwrap(), 1);
+    // Jobs that arrive meanwhile keep their order.
+    lagging.send([write(2, 1)]);
+    go_on.send(()).unwrap();
+    while told(&lagging_control).unwrap() < 2 {}
+    let calls = bench.calls.lock().clone();
+    let of_lagging: Vec<_> = calls.iter().filter(|call| call.starts_with("lagging stages")).collect();
+    assert_eq!(of_lagging, ["lagging stages 1", "lagging stages 2"]);
+}
