@@ -26,7 +26,7 @@ impl<T: Default + Send + Sync + 'static> PerProcess<T> {
     }
 }
 
-/// A `static` of which each thread has its own. [`per_thread`] declares it.
+/// A `static` of which each thread has its own. [`per_thread`](crate::per_thread) declares it.
 pub struct PerThread<T: 'static> {
     pub real: LocalKey<T>,
     pub create: fn() -> T,

@@ -52,6 +52,6 @@ impl Default for DiskOptions {
 pub enum OnDamage {
     /// Opening or reading it fails, because its owner cannot repair it.
     Refuse,
-    /// It remembers them until they are [repaired](crate::repair). Until then, their groups cannot be opened.
+    /// It remembers them until they are repaired. Until then, their groups cannot be opened.
     Repair,
 }

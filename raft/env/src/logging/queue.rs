@@ -52,7 +52,7 @@ per_thread! {
 /// Returns a logger that never waits for `logger`: see [the module](super#logging-never-blocks).
 ///
 /// A `Server`, a `Node`, a log on disk and a transport do this themselves. Use it for a
-/// [`RawNode`](crate::RawNode), or for messages of your state machine.
+/// [`RawNode`](quorate_consensus::RawNode), or for messages of your state machine.
 pub fn non_blocking(logger: Logger) -> Logger {
     counting_drops(logger, &Arc::default())
 }

@@ -52,7 +52,7 @@ pub trait Machine: Send + 'static {
         Ok(())
     }
 
-    /// Returns whether the state machine [stores its state itself](super::checkpoint).
+    /// Returns whether the state machine stores its state itself.
     fn is_durable(&self) -> bool {
         false
     }

@@ -49,7 +49,7 @@ pub trait Transport: Send {
     /// does not start with empty storage, because it would break its promises. The default is false.
     ///
     /// A transport between processes cannot know this. It should make the peers refuse a node that has lost its storage,
-    /// as [`TcpTransport`] does.
+    /// as `TcpTransport` does.
     fn has_participated(&self) -> bool {
         false
     }

@@ -58,7 +58,7 @@
 //!
 //! Neither matters for a state of a few tens of megabytes. For a larger state, keep its parts in persistent maps
 //! (crates `rpds` and `imbl`, with their feature `serde`). Their clones share memory with the original. If even writing
-//! the whole state takes too long, keep it in a database, and implement [`OnDiskStateMachine`] instead.
+//! the whole state takes too long, keep it in a database, and implement `quorate::typed::OnDiskStateMachine` instead.
 //!
 //! # Which types
 //! Commands, replies and states are encoded in [CBOR](https://www.rfc-editor.org/rfc/rfc8949), with the names of their
@@ -76,8 +76,8 @@
 //!
 //! | refused value | what happens |
 //! |---|---|
-//! | a command | The call returns [`CallError::Encoding`], and nothing is sent |
-//! | a reply | The command has taken effect. Its caller gets [`CallError::ReplyNotEncoded`] |
+//! | a command | The call returns `CallError::Encoding`, and nothing is sent |
+//! | a reply | The command has taken effect. Its caller gets `CallError::ReplyNotEncoded` |
 //! | the state | Snapshots and backups fail, so the log is kept and grows. The logger warns, and [`Counters::snapshots_failed`](crate::Counters::snapshots_failed) counts the failures. Change the value with a command, or correct the type and restart |
 //!
 //! The comparison sees what `Serialize` shows of a value. So it cannot notice that a field with `skip` is lost, that an
