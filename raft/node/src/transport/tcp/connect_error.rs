@@ -6,7 +6,7 @@ use super::statistics::ConnectionRefusal;
 use crate::consensus::NodeId;
 
 /// Why a connection could not be established. The messages call the other side "it".
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 pub enum ConnectError {
     /// A client has reached a server of another cluster.
     #[error("it belongs to cluster {found:016x}, and this program to cluster {expected:016x}")]
@@ -23,6 +23,8 @@ pub enum ConnectError {
     #[error("{1}")]
     Other(ConnectionRefusal, String),
 }
+
+quorate_consensus::debug_as_display!(ConnectError);
 
 impl ConnectionRefusal {
     /// Returns an error for this reason.
