@@ -25,7 +25,8 @@ pub struct TcpOptions {
     /// On every node, this must be at least 4 KiB larger than
     /// [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes) and
     /// [`Config::max_message_bytes`](crate::consensus::Config::max_message_bytes). Otherwise the node does not start, because a
-    /// larger entry would never arrive, and would block all entries after it. Each connection may use this much memory.
+    /// larger entry would never arrive, and would block all entries after it. While a message arrives, its connection
+    /// may use three times its size in memory.
     pub max_message_bytes: usize,
 
     /// The maximum size of the messages that wait for one peer, in bytes. Beyond that, the oldest are dropped. Default:
