@@ -179,7 +179,9 @@ impl Requests {
 
     /// Adds a response to the output.
     pub(super) fn put(&mut self, id: u64, response: &Response) {
-        frame::put_with(&mut self.output.0, Kind::Response, |body| protocol::append(id, response, body));
+        let start = frame::begin(&mut self.output.0);
+        protocol::append(id, response, &mut self.output.0);
+        frame::end(&mut self.output.0, start, Kind::Response);
     }
 
     pub(super) fn wake(&mut self, number: u64) {

@@ -4,17 +4,25 @@ use std::time::Duration;
 
 use quorate::{
     GroupId, NodeId,
-    consensus::{Entries, Entry, EntryId, Envelope, LogIndex, Message, SnapshotStatus, Term},
+    consensus::{
+        self, Entries, Entry, EntryId, Envelope, LogIndex, Membership, Message, SnapshotStatus, Term,
+    },
     internals::env::channel::{Sender, unbounded},
+    log::{DiskLog, DiskOptions},
     logging,
+    node::{Node, Options, typed::Typed},
     transport::{
         Inbox, Transport as _,
         tcp::{Identity, TcpOptions, TcpTransport},
     },
 };
-use quorate_simulator::os::{self, Config, Link, Os, sleep};
+use quorate_simulator::os::{self, Config, Link, Os, Process, sleep};
 
-use crate::{SECOND, cluster::ADDRESSES, machine};
+use crate::{
+    SECOND,
+    cluster::{ADDRESSES, Sum},
+    machine,
+};
 
 struct Arrivals(Sender<Envelope>);
 
@@ -98,8 +106,43 @@ fn a_large_message_crosses_a_slow_link_to_a_node_with_a_longer_timeout() {
             arrived.recv_timeout(6 * SECOND).is_ok()
         };
         let has_arrived = one.spawn("send", send).join().unwrap();
-        [one, two].iter().for_each(os::Process::kill);
+        [one, two].iter().for_each(Process::kill);
         has_arrived
     };
     assert_eq!(os::run(Config::new(1), run).result, Ok(true));
+}
+
+/// Starts a node as the page `nodes` of the guide does, in a process of its own.
+fn start_node(os: &Os, number: u8, members: Membership) -> (Process, Node<Typed<Sum>>, TcpTransport) {
+    let (process, id) = (machine(os, number).start_process("node"), NodeId(number.into()));
+    let start = move || {
+        let options = DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() };
+        let log = DiskLog::open("/data", options, logging::discard()).unwrap();
+        let (storage, transport) = (log.group(GroupId::DEFAULT, id, members).unwrap(), bind(number, SECOND));
+        let (config, state) = (consensus::Config::with_random_seed(id), Typed::new(Sum::default()));
+        let node =
+            Node::start(config, Options::default(), state, storage, transport.sender(), logging::discard())
+                .unwrap();
+        transport.attach(node.handle());
+        transport.set_peer(NodeId(3 - id.0), ADDRESSES[2 - usize::from(number)]);
+        (node, transport)
+    };
+    let (node, transport) = process.spawn("start", start).join().unwrap();
+    (process, node, transport)
+}
+
+#[test]
+fn a_node_that_starts_without_members_can_be_added() {
+    crate::check(|os| {
+        let first = start_node(&os, 1, Membership::of_voters([NodeId(1)]));
+        let second = start_node(&os, 2, Membership::default());
+        sleep(2 * SECOND);
+        let (handle, voters) = (first.1.handle(), [1, 2].map(NodeId));
+        let outcome =
+            first.0.spawn("add", move || handle.set_membership(&voters, &[], SECOND)).join().unwrap();
+        assert_eq!(outcome.applied(), Some(Membership::of_voters(voters)));
+        sleep(SECOND);
+        assert_eq!(second.1.handle().status().core.membership, Membership::of_voters(voters));
+        [first.0, second.0].iter().for_each(Process::kill);
+    });
 }

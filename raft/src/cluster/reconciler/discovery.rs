@@ -50,10 +50,10 @@ impl Reconciler {
     fn has_found_all(&self) -> bool {
         let context = &self.cluster.context;
         let Some(transport) = &context.transport else { return true };
-        let listed = context.metadata.listed_addresses();
+        let (listed, connected) = (context.metadata.listed_addresses(), transport.connected_peers());
         self.has_leader()
             && listed == context.metadata.addresses()
-            && listed.keys().all(|node| *node == context.server || transport.is_connected(*node))
+            && listed.keys().all(|node| *node == context.server || connected.contains(node))
     }
 }
 

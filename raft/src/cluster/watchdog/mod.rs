@@ -194,7 +194,10 @@ impl Check<'_> {
         let context = &self.cluster.context;
         let is_connected = |leader: &NodeId| {
             *leader == context.server
-                || context.transport.as_ref().is_none_or(|transport| transport.is_connected(*leader))
+                || context
+                    .transport
+                    .as_ref()
+                    .is_none_or(|transport| transport.connected_peers().contains(leader))
         };
         let leader = self.cluster.main_status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {

@@ -8,9 +8,9 @@ use std::{
 };
 
 use quorate::{
-    NodeId,
+    GroupId, NodeId,
     consensus::{EntryId, Envelope, Membership, Message, Snapshot, SnapshotStatus},
-    transport::tcp::TcpOptions,
+    transport::{Inbox, tcp::TcpOptions},
 };
 
 use crate::tcp::{
@@ -290,7 +290,7 @@ fn names_of_threads() -> Vec<String> {
 #[test]
 fn the_last_handle_may_be_dropped_by_a_message() {
     struct Owner(parking_lot::Mutex<Option<quorate::transport::tcp::TcpTransport>>, mpsc::Sender<()>);
-    impl quorate::transport::Inbox for Owner {
+    impl Inbox for Owner {
         fn deliver(&self, _envelope: Envelope) {
             drop(self.0.lock().take());
             let _told = self.1.send(());
@@ -328,7 +328,7 @@ fn a_large_message_arrives_over_a_slow_link() {
 /// An inbox that has its transport do something for each report, and then panics.
 struct Meddler(quorate::transport::tcp::TcpTransport);
 
-impl quorate::transport::Inbox for Meddler {
+impl Inbox for Meddler {
     fn deliver(&self, _envelope: Envelope) {}
 
     fn report_unreachable(&self, _node: NodeId) {
@@ -364,4 +364,36 @@ fn an_inbox_that_calls_the_transport_or_panics_stops_nothing() {
         two.record(|record| record.messages.len() >= 3).then_some(())
     });
     one.transport.stop();
+}
+
+/// An inbox that panics in each call.
+struct Panicking;
+
+impl Inbox for Panicking {
+    fn deliver(&self, _envelope: Envelope) {
+        std::panic::resume_unwind(Box::new("deliver"));
+    }
+
+    fn report_unreachable(&self, _node: NodeId) {
+        std::panic::resume_unwind(Box::new("report_unreachable"));
+    }
+
+    fn report_down(&self, _server: NodeId) {
+        std::panic::resume_unwind(Box::new("report_down"));
+    }
+
+    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
+}
+
+#[test]
+fn an_inbox_that_panics_does_not_harm_the_other_groups() {
+    let (one, mut two) = Endpoint::pair(&TcpOptions::default());
+    let (healthy, mut sender) = (one.replica(GroupId(1), NodeId(1)), two.replica(GroupId(1), NodeId(2)));
+    one.transport.attach(Panicking);
+    two.wait_until_connected(1);
+    two.send(notice(2, 1, 1));
+    sender.send(notice(2, 1, 2));
+    healthy.until("its message comes", |record| (numbers(&record.messages) == [2]).then_some(()));
+    two.transport.stop();
+    healthy.until("it learns that the peer is down", |record| record.down.contains(&NodeId(2)).then_some(()));
 }

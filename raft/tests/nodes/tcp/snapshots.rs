@@ -7,8 +7,9 @@ use std::{
     time::Duration,
 };
 
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use quorate::{
-    NodeId,
+    GroupId, NodeId,
     consensus::{EntryId, Envelope, Membership, Message, Snapshot, SnapshotData, SnapshotSource, Term},
     transport::tcp::TcpOptions,
 };
@@ -255,6 +256,43 @@ fn a_snapshot_to_nobody_is_reported() {
     let mut one = Endpoint::new(1, TcpOptions::default());
     one.send(snapshot(1, 9, 1, pattern(10)));
     assert_eq!(one.record(|record| record.snapshots.clone()), [(NodeId(9), false)]);
+}
+
+#[test]
+fn a_snapshot_for_which_no_node_is_attached_is_not_acknowledged() {
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
+    two.transport.detach_group(GroupId::DEFAULT);
+    one.send(snapshot(1, 2, 1, pattern(10)));
+    assert_eq!(one.until("it fails", reports), [false]);
+}
+
+/// A snapshot whose data are read only when the test allows it.
+struct Held(Sender<()>, Receiver<()>);
+
+impl SnapshotSource for Held {
+    fn size(&self) -> u64 {
+        1
+    }
+
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        self.0.send(()).unwrap();
+        let _released = self.1.recv();
+        Ok(Box::new(io::repeat(7)))
+    }
+}
+
+#[test]
+fn the_waiting_snapshots_of_a_removed_peer_are_not_sent() {
+    let (mut one, two) = Endpoint::pair(&TcpOptions::default());
+    let mut replica = one.replica(GroupId(1), NodeId(1));
+    let ((opened, is_opened), (release, released)) = (unbounded(), unbounded());
+    one.send(snapshot(1, 2, 1, SnapshotData::from_source(Held(opened.clone(), released.clone()))));
+    is_opened.recv().unwrap();
+    replica.send(snapshot(1, 2, 1, SnapshotData::from_source(Held(opened, released))));
+    one.transport.remove_peer(NodeId(2));
+    drop(release);
+    assert!(is_opened.recv().is_err(), "the second snapshot is dropped without being read");
+    assert!(two.record(|record| arrived(record).is_none()));
 }
 
 /// A disk that fails after some bytes.

@@ -182,7 +182,17 @@ fn frames_that_are_damaged_unknown_misplaced_or_no_messages_end_the_connection()
     let endpoint = Endpoint::new(1, quick());
     let mut damaged = frame(1, b"body");
     damaged[11] ^= 1;
-    let bad = [damaged, frame(99, b""), frame(3, &[0; 8]), frame(7, b"chunk"), frame(1, b"no protobuf")];
+    let (long_ping, long_address) =
+        (frame(2, &[0; 9]), frame(10, format!("{}:7000", "a".repeat(255)).as_bytes()));
+    let bad = [
+        damaged,
+        frame(99, b""),
+        frame(3, &[0; 8]),
+        frame(7, b"chunk"),
+        frame(1, b"no protobuf"),
+        long_ping,
+        long_address,
+    ];
     for (number, bytes) in bad.iter().enumerate() {
         let mut socket = caller(&endpoint);
         socket.write_all(bytes).unwrap();

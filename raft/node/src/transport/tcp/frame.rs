@@ -5,7 +5,7 @@
 
 use std::{io, mem};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::connection::{READ_BYTES, ReadHalf};
 
@@ -154,14 +154,14 @@ pub fn first_of(bytes: &[u8], max: usize) -> Result<Option<First<'_>>, FrameErro
 }
 
 /// Starts a frame at the end of `buffer`, and returns its position. The caller then appends the body.
-pub(super) fn begin(buffer: &mut BytesMut) -> usize {
-    let start = buffer.len();
+pub fn begin(buffer: &mut (impl BufMut + AsRef<[u8]>)) -> usize {
+    let start = buffer.as_ref().len();
     buffer.put_bytes(0, HEADER_LENGTH);
     start
 }
 
 /// Completes the frame that starts at `start`.
-pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind) {
+pub fn end(buffer: &mut [u8], start: usize, kind: Kind) {
     let frame = &mut buffer[start..];
     let length = u32::try_from(frame.len() - HEADER_LENGTH).unwrap_or(u32::MAX);
     frame[CHECKSUM_LENGTH..HEADER_LENGTH - 1].copy_from_slice(&length.to_be_bytes());
@@ -173,16 +173,10 @@ pub(super) fn end(buffer: &mut [u8], start: usize, kind: Kind) {
 /// Returns a complete frame.
 pub fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(HEADER_LENGTH + body.len());
-    put_with(&mut frame, kind, |frame| frame.extend_from_slice(body));
+    let start = begin(&mut frame);
+    frame.extend_from_slice(body);
+    end(&mut frame, start, kind);
     frame
-}
-
-/// Appends a frame to `buffer`, whose body `append_body` writes directly into it.
-pub fn put_with(buffer: &mut Vec<u8>, kind: Kind, append_body: impl FnOnce(&mut Vec<u8>)) {
-    let start = buffer.len();
-    buffer.put_bytes(0, HEADER_LENGTH);
-    append_body(buffer);
-    end(buffer, start, kind);
 }
 
 #[cfg(test)]
@@ -208,6 +202,17 @@ mod tests {
         assert_eq!(reader.read_next().unwrap().kind, Kind::SnapshotReceived);
         sender.join().unwrap();
         assert!(matches!(reader.read_next(), Err(FrameError::Broken(_))));
+    }
+
+    #[test]
+    fn memory_is_taken_only_for_the_bytes_that_have_arrived() {
+        let (mut writing, reading) = direction(&TcpOptions::default());
+        writing.send(&encode(Kind::Message, &vec![7; 8 << 20])[..1000]).unwrap();
+        drop(writing);
+        let mut reader = FrameReader::new(reading, 8 << 20);
+        assert!(matches!(reader.read_next(), Err(FrameError::Broken(_))));
+        assert_eq!(reader.reading.data.len(), 1000);
+        assert!(reader.reading.data.capacity() <= 4000);
     }
 
     #[test]

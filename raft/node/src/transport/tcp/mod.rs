@@ -389,11 +389,6 @@ impl TcpTransport {
         Some(self.running.0.claimed_by.load(Ordering::Relaxed)).filter(|cluster| *cluster != 0)
     }
 
-    /// Returns whether this node has a working connection to `node`.
-    pub fn is_connected(&self, node: NodeId) -> bool {
-        self.running.0.peer(node).is_some_and(|peer| peer.is_connected())
-    }
-
     /// Returns the peers to which messages can be sent now.
     #[must_use]
     pub fn connected_peers(&self) -> Vec<NodeId> {

@@ -48,7 +48,6 @@ impl Threads {
             running: Mutex::default(),
             changed: Condvar::new(),
             stopping: AtomicBool::new(false),
-
             panics: AtomicU64::new(0),
         }
     }
@@ -98,7 +97,7 @@ impl Threads {
         self.panics.fetch_add(1, Ordering::Relaxed);
         let text = payload.downcast_ref::<&str>().copied();
         let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-        error!(self.logger, "a network thread has panicked, and its connection is closed: please report this"; "thread" => name,
+        error!(self.logger, "a network thread has panicked, and continues: please report this"; "thread" => name,
             "panic" => text.unwrap_or("no message"));
         None
     }

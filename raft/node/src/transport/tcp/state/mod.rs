@@ -84,14 +84,19 @@ impl Shared {
         self.client_acceptor.read().clone()
     }
 
-    /// Delivers a message to its receiver. Returns `false` if that is not attached.
+    /// Calls an inbox, if there is one. Returns whether that has worked. All calls go through here, so that an inbox that panics
+    /// stops neither the other groups nor the attempts to connect.
+    fn call<I: ?Sized>(&self, inbox: Option<Arc<I>>, call: impl FnOnce(&I)) -> bool {
+        inbox.and_then(|inbox| self.threads.catch("inbox", || call(&inbox))).is_some()
+    }
+
+    /// Delivers a message to its receiver. Returns `false` if that is not attached, or has panicked.
     pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) -> bool {
         let inbox = self.inboxes.of_replica(group, envelope.to);
-        match &inbox {
-            Some(inbox) => inbox.deliver(envelope),
-            None => self.record_unattached(group, envelope.from),
+        if inbox.is_none() {
+            self.record_unattached(group, envelope.from);
         }
-        inbox.is_some()
+        self.call(inbox, |inbox| inbox.deliver(envelope))
     }
 
     /// Sends the messages that are queued for `peer`, or has the poller do that.
@@ -105,9 +110,7 @@ impl Shared {
     /// nodes are ignored.
     pub(super) fn receive_server_heartbeat(&self, from: NodeId, heartbeat: ServerHeartbeat) {
         let inbox = self.heartbeat_inbox.read().clone();
-        if let Some(inbox) = inbox.filter(|_| self.peer(from).is_some()) {
-            inbox.receive(from, heartbeat);
-        }
+        self.call(inbox.filter(|_| self.peer(from).is_some()), |inbox| inbox.receive(from, heartbeat));
     }
 
     /// Records that a message was dropped because no node is attached.
@@ -134,10 +137,7 @@ impl Shared {
 
     /// Reports to the group's replica on this server that messages to `node` do not arrive.
     pub(super) fn report_unreachable(&self, group: GroupId, node: NodeId) {
-        if let Some(inbox) = self.inboxes.of(group) {
-            // One faulty inbox must not keep this node from connecting.
-            self.threads.catch("inbox", || inbox.report_unreachable(node));
-        }
+        self.call(self.inboxes.of(group), |inbox| inbox.report_unreachable(node));
     }
 
     /// Reports `peer` as down to all groups, if its own connection has ended too. Call this when it cannot be connected to.
@@ -146,7 +146,9 @@ impl Shared {
     /// nodes follow their dead leader again.
     pub(super) fn report_if_down(&self, peer: &Peer) {
         if !self.incoming.has_messages_from(peer.id) && peer.has_disconnected.swap(false, Ordering::SeqCst) {
-            self.inboxes.all().iter().for_each(|inbox| inbox.report_down(peer.id));
+            for inbox in self.inboxes.all() {
+                self.call(Some(inbox), |inbox| inbox.report_down(peer.id));
+            }
         }
     }
 
@@ -162,9 +164,8 @@ impl Shared {
 
     /// Reports the state of a snapshot to the node that has sent it.
     pub(super) fn report_snapshot(&self, snapshot: &GroupMessage, status: SnapshotStatus) {
-        if let Some(inbox) = self.inboxes.of_replica(snapshot.group, snapshot.envelope.from) {
-            inbox.report_snapshot(snapshot.envelope.to, status);
-        }
+        let inbox = self.inboxes.of_replica(snapshot.group, snapshot.envelope.from);
+        self.call(inbox, |inbox| inbox.report_snapshot(snapshot.envelope.to, status));
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
