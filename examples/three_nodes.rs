@@ -1,6 +1,6 @@
 //! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and comes back.
 //!
-//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `raft/src/guide/nodes.md` explains it. Run it with
+//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `docs/guide/nodes.md` explains it. Run it with
 //! `cargo run --example three_nodes`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 

@@ -1,7 +1,7 @@
 //! A cluster of `RawNode`s that needs only the core, `quorate-log` and `crossbeam-channel`. Each node has a thread, a channel and a log.
 //!
 //! `node.rs` has the loop, and this file the log, the network and a client. The tests run the same loop with a storage of their own
-//! (`storage.rs`), and over TCP (`tcp.rs`). `raft/src/guide/raw_node.md` explains all of them. Run the program with
+//! (`storage.rs`), and over TCP (`tcp.rs`). `docs/guide/raw_node.md` explains all of them. Run the program with
 //! `cargo run --example raw_cluster`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 

@@ -13,7 +13,7 @@ use crate::{
 /// may have the only copy of an entry.
 const TAKE_OVER: &str = "If every group has a leader without this server, move its directory aside, and start it at \
     the same address with `join` and `take_over`. Keep the old directory until all groups are healthy, because a recovery \
-    may need it. If a group cannot elect a leader, see the page `recovery` of the guide";
+    may need it. If a group cannot elect a leader, see docs/guide/recovery.md";
 
 /// Why a server or a group does not start, or why a server does not keep running. Each message says what to do.
 #[derive(thiserror::Error)]

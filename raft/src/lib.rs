@@ -59,9 +59,8 @@
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
-//! **New here? [Get started](guide::getting_started)**: it leads from an empty folder to three machines. The [guide]
-//! also lists [every guarantee](guide::guarantees), and explains the rules for state machines, what errors mean, how to
-//! operate servers, and how to migrate from raft-rs. It has a [list of questions](guide::faq).
+//! **New here?** The guide is in the folder `docs/guide` of the repository. `docs/guide/getting_started.md` leads from an empty
+//! folder to three machines, and `docs/guide/guarantees.md` lists every guarantee.
 //!
 //! # The three types of most programs
 //!
@@ -79,15 +78,15 @@
 //!
 //! | module | crate | contents |
 //! |---|---|---|
-//! | [`node`] | `quorate-node` | Our main loop, which runs any state machine, storage and [`transport`] with threads: [the guide](guide::nodes) |
+//! | [`node`] | `quorate-node` | Our main loop, which runs any state machine, storage and [`transport`] with threads: the guide (`docs/guide/nodes.md`) |
 //! | [`log`] | `quorate-log` | A durable log for any number of groups |
-//! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for [your own loop](guide::raw_node). Its first page explains Raft |
+//! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for your own loop (`docs/guide/raw_node.md`). Its first page explains Raft |
 //!
 //! # Features
 //!
 //! | feature | what it adds |
 //! |---|---|
-//! | `dashboard` | A server can serve a [dashboard](guide::operations#the-dashboard), a web page that shows the cluster |
+//! | `dashboard` | A server can serve a dashboard (`docs/guide/operations.md`), a web page that shows the cluster |
 //! | `tls` | Servers and clients can use certificates instead of a secret |
 //! | `tracing` | Log messages can go to the crate `tracing`, and through it to `log` |
 
@@ -107,9 +106,6 @@ mod cluster;
 mod dashboard;
 mod data_dir;
 mod error;
-// The guide has no code. It is compiled for the documentation, and to test its examples.
-#[cfg(any(doc, doctest))]
-pub mod guide;
 #[doc(hidden)]
 pub mod internals;
 mod metadata;

@@ -23,7 +23,7 @@ use super::{
 /// Then give the `Ready` back with [`RawNode::advance`].
 ///
 /// **Any order is safe**, and the one above is the fastest. Work that depends on other work is never in the same `Ready`:
-/// the node holds it back until you have reported the first as done. `docs/ready.md` explains what waits for what.
+/// the node holds it back until you have reported the first as done. `docs/design.md` explains what waits for what.
 ///
 /// [`StorageWriter::write`]: crate::StorageWriter::write
 /// [`RawNode::advance`]: crate::RawNode::advance

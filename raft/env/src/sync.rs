@@ -1,6 +1,6 @@
 //! Locks and condition variables, like those of `parking_lot`.
 //!
-//! `tests/exploration/threads/` compiles some files of the library again, with its own version of this module. That
+//! `tests/models/threads/` compiles some files of the library again, with its own version of this module. That
 //! version tries every order in which the threads can run.
 
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The queue through which the main loop passes the jobs of one node to the writer or to the applier.
 //!
-//! `tests/exploration/threads/` tries every order in which threads can execute this.
+//! `tests/models/threads/` tries every order in which threads can execute this.
 
 use std::collections::VecDeque;
 

@@ -12,7 +12,7 @@
 //! for an example.
 //!
 //! If a guarantee of Raft or of the workload is violated, [`Simulation`] searches for the smallest plan that still
-//! causes it, and writes a web page that shows what happened. See `docs/simulation.md` for more.
+//! causes it, and writes a web page that shows what happened. See `docs/guide/testing.md` for more.
 //!
 //! - [`plan`] describes as data what happens in a simulation. [`trace`] is a readable record of what has happened.
 //! - [`os`] is a simulated operating system, on which real servers and clients run from a seed.

@@ -19,7 +19,7 @@ use crate::{
     group::{METADATA_NAME, describe_group},
 };
 
-/// The health of a cluster at one moment. It prints as one sentence. [The guide](crate::guide::health) explains how it is computed.
+/// The health of a cluster at one moment. It prints as one sentence. The guide (`docs/guide/operations.md`) explains how it is computed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Health {

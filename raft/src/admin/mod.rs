@@ -87,13 +87,13 @@ const NOT_ACCEPTED: &str = "no server has accepted it yet, so it may not have be
 const CONCURRENT_GROUPS: usize = 8;
 
 /// Administers a cluster: see [the module](self). [`Server::admin`](crate::Server::admin), [`Client::admin`] and
-/// [`Admin::builder`] return one. Without a server, its secret or certificate must have the [role](crate::guide::security#roles)
+/// [`Admin::builder`] return one. Without a server, its secret or certificate must have the [role](crate::transport::tcp::Role)
 /// of an admin.
 ///
 /// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It is safe to repeat an
 /// operation. After a removal has finished, repeating it is refused if the address or the name is no longer known.
 ///
-/// Clones share their connections. Like a client, an admin [stays with its cluster](crate::guide::clients#a-client-knows-its-cluster).
+/// Clones share their connections. Like a client, an admin stays with its cluster (`docs/guide/clients.md`).
 #[derive(Clone)]
 pub struct Admin {
     pool: Arc<ConnectionPool>,
@@ -219,10 +219,10 @@ impl Admin {
         GroupAdmin { admin: self.clone(), name: name.into() }
     }
 
-    /// Makes a [read replica](crate::guide::read_replicas) a voter.
+    /// Makes a [read replica](crate::ServerBuilder::learner) a voter.
     ///
     /// Each group gives the server its vote when that replica has caught up. The operation is refused if the server is not
-    /// [healthy](crate::guide::health#operations). [`demote`](Self::demote) cancels it.
+    /// [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
     ///
     /// The operation has finished when the server votes on the metadata, in the main group, and in every group that gets a
     /// replica there. So its program must start those groups. For a server that [joins](crate::ServerBuilder::join) as a voter,
@@ -231,7 +231,7 @@ impl Admin {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Promote(server)))
     }
 
-    /// Makes a voter a [read replica](crate::guide::read_replicas), even if it is the leader. When the operation has finished,
+    /// Makes a voter a [read replica](crate::ServerBuilder::learner), even if it is the leader. When the operation has finished,
     /// the server has no vote in any group.
     ///
     /// The operation is refused for the last voter, and whenever [`remove`](Self::remove) would be.
@@ -241,7 +241,7 @@ impl Admin {
 
     /// Removes a server from the cluster. When the operation has finished, you can switch the server off.
     ///
-    /// The operation is refused if the cluster or one of its groups would not have a [healthy](crate::guide::health#operations)
+    /// The operation is refused if the cluster or one of its groups would not have a [healthy](crate::admin::Health)
     /// majority without this server, or if one of its replicas could move only to a server that is not healthy.
     pub fn remove(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::RemoveServer(server)))
@@ -252,7 +252,7 @@ impl Admin {
     /// server is promoted, so it must be healthy.
     ///
     /// The old server stays until the new one has received all its replicas, except those of groups that have
-    /// [failed](crate::guide::failures). If the join is cancelled before that, the operation fails, and the old server remains a
+    /// [failed](crate::node::Failure). If the join is cancelled before that, the operation fails, and the old server remains a
     /// member.
     pub fn replace(&self, old: impl Display, new: impl Display) -> Operation {
         self.begin([&old, &new], |_, [old, new]| Ok(AdminCommand::ReplaceServer { old, new }))
@@ -292,8 +292,8 @@ impl Admin {
     /// the server in this process, or else from a follower if one can be reached. If that fails meanwhile, the backup starts again.
     ///
     /// The file gets its final name only when all of it is durable. Links are followed, and a pipe or a device is written to. If some
-    /// groups cannot be saved, the others are, and the operation fails with their names: see [the
-    /// guide](crate::guide::recovery#take-a-backup-every-night).
+    /// groups cannot be saved, the others are, and the operation fails with their names: see the
+    /// guide (`docs/guide/recovery.md`).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let (admin, path) = (self.clone(), env::fs::absolute(path));
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
@@ -341,8 +341,8 @@ impl GroupAdmin {
         })
     }
 
-    /// Compares the states of the group's replicas now, and waits for the result. Servers also do this [by
-    /// themselves](crate::guide::determinism), from time to time.
+    /// Compares the states of the group's replicas now, and waits for the result. Servers also do this by
+    /// themselves (`docs/guide/state_machines.md`), from time to time.
     ///
     /// This adds an entry to the log, and takes as long as the servers need to hash their states. A moment later, the servers
     /// [report](ServerStatus::differences) a difference too, until it has ended.
@@ -356,7 +356,7 @@ impl GroupAdmin {
     }
 
     /// Transfers the group's leadership to its replica on `server`. The operation is refused if that replica is not
-    /// [healthy](crate::guide::health#operations).
+    /// [healthy](crate::admin::Health).
     pub fn transfer(&self, server: impl Display) -> Operation {
         self.begin([&server], |group, [to]| AdminCommand::TransferLeader { group, to })
     }
@@ -367,7 +367,7 @@ impl GroupAdmin {
         self.begin([], |group, []| AdminCommand::RemoveGroup(group))
     }
 
-    /// Skips the command at `index` of the log, at which all replicas have [failed](crate::guide::failures). The decision is
+    /// Skips the command at `index` of the log, at which all replicas have [failed](crate::node::Failure). The decision is
     /// permanent: the command never takes effect, even with a corrected program. Each server restarts its replica, which then
     /// applies the log without the command.
     ///
@@ -406,7 +406,7 @@ impl ReplicaAdmin {
         })
     }
 
-    /// Replaces the state of this replica with that of the replica on `server`. [The guide](crate::guide::determinism) says how to
+    /// Replaces the state of this replica with that of the replica on `server`. The guide (`docs/guide/state_machines.md`) says how to
     /// choose that.
     ///
     /// **The old state of this replica is lost.** When the operation has finished, the new one is durable. Meanwhile the replica is

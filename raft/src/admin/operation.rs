@@ -43,7 +43,7 @@ pub enum AdminError {
     /// before, and may continue.
     #[error("no server can answer: {0}")]
     Unreachable(String),
-    /// The servers and this program do not accept each other's [secret or certificate](crate::guide::security), or only one side
+    /// The servers and this program do not accept each other's secret or certificate (`docs/guide/security.md`), or only one side
     /// has any.
     #[error("this program cannot authenticate itself or the servers ({0}): check its `secret_file` or `tls`")]
     Unauthenticated(String),

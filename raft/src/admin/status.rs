@@ -53,7 +53,7 @@ pub struct ServerStatus {
     pub main: ReplicaStatus,
     /// The servers of the cluster as far as this one knows, including those that are joining or leaving.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The [read replicas](crate::guide::read_replicas) that have joined. Other learners are still joining, or are being
+    /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining, or are being
     /// promoted or removed.
     pub read_replicas: Vec<NodeId>,
     /// The size of the log's entries and of its snapshots, in bytes.
@@ -218,7 +218,7 @@ impl ClusterStatus {
 
 impl ServerStatus {
     /// Returns the conditions because of which clients should not be sent to this server: the critical ones of the server, of
-    /// its main group and of the metadata. The server is **ready** if there is none. [The guide](crate::guide::health#probes) says more.
+    /// its main group and of the metadata. The server is **ready** if there is none. The guide (`docs/guide/operations.md`) says more.
     pub fn readiness_failures(&self) -> impl Iterator<Item = &Condition> {
         self.conditions.iter().filter(|it| it.severity == Severity::Critical && !it.is_of_named_group())
     }

@@ -38,8 +38,8 @@ impl<T> ClientBuilder<T> {
         )
     }
 
-    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides [which requests are
-    /// allowed](crate::guide::security#roles). The file is read again for each new connection.
+    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides which requests are
+    /// allowed (`docs/guide/security.md`). The file is read again for each new connection.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -64,14 +64,14 @@ impl<T> ClientBuilder<T> {
     /// Sets the id of the cluster. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and `quorate status`
     /// shows it in hexadecimal. By default, the cluster is that of the first server that answers.
     ///
-    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see [the
-    /// guide](crate::guide::clients#a-client-knows-its-cluster).
+    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see the
+    /// guide (`docs/guide/clients.md`).
     pub fn cluster_id(mut self, id: u64) -> Self {
         self.cluster_id = Some(id);
         self
     }
 
-    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::guide::recovery) from its
+    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::recovery) from its
     /// own. Default: `true`.
     ///
     /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction across

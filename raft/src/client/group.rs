@@ -52,7 +52,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// An [`Admin`](crate::admin::Admin) moves and repairs groups.
 ///
 /// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
-/// the last one is dropped, their [session](crate::guide::limits#sessions) is closed.
+/// the last one is dropped, their session (`docs/guide/limits.md`) is closed.
 pub struct Group<S> {
     pub(super) route: Arc<GroupRoute>,
     session: Arc<Session>,
@@ -152,7 +152,7 @@ impl<S: State> Group<S> {
     }
 
     /// Returns a handle whose reads go to the first of the client's addresses that answers, and not to the leader, whatever
-    /// their consistency is. Use it with the address of a [read replica](crate::guide::read_replicas).
+    /// their consistency is. Use it with the address of a [read replica](crate::ServerBuilder::learner).
     ///
     /// The reads keep their guarantees, because the server asks the leader how much of the log it must have applied (thesis
     /// §6.4). That takes one more round trip. A handle in the process of a server always reads from that server's replica.
@@ -309,7 +309,7 @@ impl<S: State> Group<S> {
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group
     /// are greater than all earlier ones. The leader gets a new guard.
     ///
-    /// This needs the [role](crate::guide::security#roles) of an admin.
+    /// This needs the [role](crate::transport::tcp::Role) of an admin.
     ///
     /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens if **all**
     /// servers were reset to an earlier state, for example because the disks of their virtual machines were restored. It

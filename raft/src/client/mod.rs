@@ -1,5 +1,5 @@
 //! The handles through which programs use a cluster: [`Group`] for a replicated state, and [`Client`] for programs that do not
-//! run a server. [The guide](crate::guide::clients) shows how to use them.
+//! run a server. The guide (`docs/guide/clients.md`) shows how to use them.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -31,11 +31,11 @@ use crate::typed::State;
 ///
 /// A client begins with the addresses of some servers of the cluster, and learns the others from them. It sends its
 /// requests to the leader. If a server does not answer, the client tries another one, and still no command takes effect
-/// twice. It sends nothing to servers of [another cluster](crate::guide::clients#a-client-knows-its-cluster).
+/// twice. It sends nothing to servers of another cluster (`docs/guide/clients.md`).
 ///
 /// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
 ///
-/// Dropping the last of them closes the client's [sessions](crate::guide::limits#sessions). This waits for the cluster's
+/// Dropping the last of them closes the client's sessions (`docs/guide/limits.md`). This waits for the cluster's
 /// answer, so that a program can exit right afterwards, but at most for one second.
 ///
 /// ```no_run

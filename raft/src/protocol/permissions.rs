@@ -1,4 +1,4 @@
-//! Which role may send which request. `raft/src/guide/security.md` has the same table for users.
+//! Which role may send which request. `docs/guide/security.md` has the same table for users.
 //!
 //! The kind of a request is the role that it needs. Only a proposal may need more.
 //!

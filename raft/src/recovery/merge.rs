@@ -1,4 +1,4 @@
-//! Puts the log of one group together from what all survivors have of it. `docs/recovery.md` contains the proof.
+//! Puts the log of one group together from what all survivors have of it. `docs/design.md` contains the proof.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 

@@ -1,5 +1,5 @@
 //! Backups, and the recovery of a cluster from the directories of its surviving servers. Both lead to a new cluster that
-//! continues with the state of the old one. [The guide's page on recovery](crate::guide::recovery) explains each step, with
+//! continues with the state of the old one. The guide's page on recovery (`docs/guide/recovery.md`) explains each step, with
 //! the command `quorate`.
 //!
 //! # Backups
@@ -53,7 +53,7 @@
 //!    consent](RecoveryPlan::accept_loss).
 //!
 //! Entries that only the lost servers had are lost too, and nobody can know whether there were any.
-//! `docs/recovery.md` contains the proof, and describes what recovery cannot guarantee.
+//! `docs/design.md` contains the proof, and describes what recovery cannot guarantee.
 
 mod display;
 mod execute;

@@ -137,7 +137,7 @@ impl RecoveryPlan {
     }
 
     /// Returns whether the survivors that can start are a majority of every group. Try to start them as they are before
-    /// a recovery: they [repair each other](crate::guide::damage) if they can, and the cluster stays the same.
+    /// a recovery: they repair each other (`docs/guide/recovery.md`) if they can, and the cluster stays the same.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.lost.is_empty() && self.groups.iter().all(|group| group.has_majority)

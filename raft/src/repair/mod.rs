@@ -1,4 +1,4 @@
-//! Repairs damaged entries and snapshots with the copies on other servers. `docs/recovery.md` explains why this is safe.
+//! Repairs damaged entries and snapshots with the copies on other servers. `docs/design.md` explains why this is safe.
 //!
 //! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018), but no leader
 //! is needed. The [log](crate::log) knows the index and the term of each damaged entry. Any server with an entry of

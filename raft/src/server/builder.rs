@@ -65,7 +65,7 @@ pub struct ServerConfig {
     /// idle for longest. Default: the number of files that the process may open (`ulimit -n`), less those that the node
     /// needs, and at most 16,384.
     pub max_clients: Option<usize>,
-    /// The [limit](crate::guide::limits#overload) for the memory that the connections of clients use together, in bytes. Above
+    /// The limit (`docs/guide/limits.md`) for the memory that the connections of clients use together, in bytes. Above
     /// half of it, no further requests are read, so that there is room for replies. Default: 256 MiB.
     ///
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
@@ -77,7 +77,7 @@ pub struct ServerConfig {
     /// with a smaller one may refuse the requests of all clients as busy while some of them are greedy.
     ///
     /// If this is too small, a busy client is slow: the group commits at most this many of its commands at a time. If it is
-    /// too large, a burst of expensive commands [delays the other clients](crate::guide::limits#expensive-commands) for long.
+    /// too large, a burst of expensive commands delays the other clients (`docs/guide/limits.md`) for long.
     pub max_client_commands: usize,
     /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
     /// be started with an empty directory. Default: 3 minutes.
@@ -85,13 +85,13 @@ pub struct ServerConfig {
     /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again. If it is
     /// too large, a server that is lost stays listed for longer, which delays nothing else.
     pub join_timeout: Duration,
-    /// The time after a command at which the replicas of its group are [compared](crate::guide::determinism). With `None`,
+    /// The time after a command at which the replicas of its group are compared (`docs/guide/state_machines.md`). With `None`,
     /// this server begins no comparisons. Default: 10 seconds.
     ///
     /// The server waits longer if digests take long, so that they need only a small part of its processor time. If this is
     /// too large, a difference is found late, and more commands may have caused it.
     pub verify_interval: Option<Duration>,
-    /// The pause between two passes of the [scrubber](crate::guide::damage#the-scrubber), which reads all entries and
+    /// The pause between two passes of the scrubber (`docs/guide/recovery.md`), which reads all entries and
     /// snapshots from the disk. With `None`, there is no scrubber. Default: 1 minute.
     ///
     /// If this is too large, the other copies of an entry may be damaged too before the first one is repaired.
@@ -175,7 +175,7 @@ impl<R: State> ServerBuilder<R> {
 
     /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See [`Secret`]
     /// for how to create it, and those of admins and clients. The server reads the file again every second, so that you
-    /// can [change the secret](crate::guide::security#change-the-secret) without a restart.
+    /// can change the secret (`docs/guide/security.md`) without a restart.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -211,7 +211,7 @@ impl<R: State> ServerBuilder<R> {
     /// can add others later.
     ///
     /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
-    /// [moved](crate::guide::membership#change-addresses). The list never adds or removes a member.
+    /// moved (`docs/guide/membership.md`). The list never adds or removes a member.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.mode = BootstrapMode::Create(addresses.into_iter().map(Into::into).collect());
         self
@@ -221,7 +221,7 @@ impl<R: State> ServerBuilder<R> {
     /// members. At least one of them must be running.
     ///
     /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
-    /// [moved](crate::guide::membership#change-addresses).
+    /// moved (`docs/guide/membership.md`).
     pub fn join(mut self, member: impl Into<String>) -> Self {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
@@ -232,7 +232,7 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Joins as a learner, and stays one: a [read replica](crate::guide::read_replicas), which serves reads from its own
+    /// Joins as a learner, and stays one: a [read replica](crate::ServerBuilder::learner), which serves reads from its own
     /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
     /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///
@@ -249,7 +249,7 @@ impl<R: State> ServerBuilder<R> {
     /// new id, and the old one is removed.
     ///
     /// This server gets the data from the others, so a majority of the cluster's servers must be running with their
-    /// data. If the old directory is [damaged beyond repair](crate::guide::damage#the-last-resort), move it aside first,
+    /// data. If the old directory is damaged beyond repair (`docs/guide/recovery.md`), move it aside first,
     /// and do not delete it.
     pub fn take_over(mut self) -> Self {
         self.settings.takes_over = true;

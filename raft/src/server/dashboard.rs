@@ -16,7 +16,7 @@ impl<R> ServerBuilder<R> {
     ///
     /// The page shows the whole cluster: role, log positions, lag and disk of each server; the rate and the latency of
     /// commands in the last hour; elections, changes of the membership and warnings; and the groups. The same port
-    /// serves `/metrics` for Prometheus, `/status.json` for scripts, and the [probes](crate::guide::health#probes)
+    /// serves `/metrics` for Prometheus, `/status.json` for scripts, and the probes (`docs/guide/operations.md`)
     /// `/livez` and `/readyz`. One server with a dashboard is enough. If each
     /// server has one, a dashboard is available as long as any server is running.
     ///

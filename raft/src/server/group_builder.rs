@@ -79,7 +79,7 @@ impl GroupBuilder {
     /// If this program has already started the group, this returns the same group, and `state` has no effect.
     /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
     ///
-    /// If the state panics while it applies a command, its replica [stops applying](crate::guide::failures). Other groups
+    /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure). Other groups
     /// continue. [`Group::status`] tells the reason.
     ///
     /// # Errors

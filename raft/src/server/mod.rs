@@ -67,7 +67,7 @@
 //!   none of the servers that still have their data.
 //! - The directory of a server is emptied, and the server is started with neither `cluster` nor `join`, or with a list
 //!   that contains only itself. If you have added others to a cluster that began with one server, start that server
-//!   with `join` from then on: see [the guide](crate::guide::membership#a-cluster-that-began-with-one-server).
+//!   with `join` from then on: see the guide (`docs/guide/membership.md`).
 
 mod assembly;
 mod builder;
@@ -180,7 +180,7 @@ impl<R: State> Server<R> {
         self.cluster.group_statuses(GroupId::MAIN, usize::MAX)
     }
 
-    /// Returns the status of this server: its role, the other members, the disk, and its [conditions](crate::guide::health).
+    /// Returns the status of this server: its role, the other members, the disk, and its conditions (`docs/guide/conditions.md`).
     /// Does not wait, even if the disk or a state machine hangs.
     #[must_use]
     pub fn server_status(&self) -> ServerStatus {

@@ -29,13 +29,13 @@
 //! | a session | the least recently used session ends | an unknown outcome, only if it was repeating a command |
 //! | a response | the largest response is discarded, but the nodes remember that its command was applied | [`ReplyDiscarded`](crate::typed::CallError::ReplyDiscarded), only if it sends that command again |
 //!
-//! In no case is a command applied twice. [The guide](crate::guide::limits#sessions) has the numbers.
+//! In no case is a command applied twice. The guide (`docs/guide/limits.md`) has the numbers.
 //!
 //! # The log's time
 //! The timeouts of sessions and [`Replicated::advance_time`](crate::Replicated::advance_time) use the
 //! same time, which is part of the log. The leader writes a timestamp from its monotonic clock into
 //! each command. The clocks of clients do not matter, and neither does the date on any machine. The time stands still
-//! while there is no leader. [The guide](crate::guide::state_machines#time) says how exact it is.
+//! while there is no leader. The guide (`docs/guide/state_machines.md`) says how exact it is.
 
 mod command;
 

@@ -40,8 +40,8 @@ pub enum SessionRefusal {
     /// The bytes are not a valid command.
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,
-    /// The command **was applied** when it came for the first time, but its response was discarded to stay within [the
-    /// limit](crate::guide::limits#sessions).
+    /// The command **was applied** when it came for the first time, but its response was discarded to stay within the
+    /// limit (`docs/guide/limits.md`).
     #[error(
         "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, and read \
          the rest with a query"

@@ -22,18 +22,18 @@ pub enum CallError {
         "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
     )]
     Unreachable(Arc<str>),
-    /// The servers and this program do not accept each other's [secret or certificate](crate::guide::security), or only one side
+    /// The servers and this program do not accept each other's secret or certificate (`docs/guide/security.md`), or only one side
     /// has any. Nothing was done. The text says what is wrong with each server.
     #[error(
         "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its `secret_file` or `tls`"
     )]
     Unauthenticated(Arc<str>),
     /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
-    /// use [keys](crate::guide::clients#keys-of-requests).
+    /// use keys (`docs/guide/clients.md`).
     #[error("it is unknown whether the command has taken effect: {0}")]
     Unknown(UnknownReason),
     /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be able to
-    /// try again without applying a command twice, use [keys](crate::guide::clients#keys-of-requests).
+    /// try again without applying a command twice, use keys (`docs/guide/clients.md`).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
     /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
@@ -57,7 +57,7 @@ pub enum CallError {
         /// Whether the command was sent to the client's cluster before, and got no answer.
         was_sent: bool,
     },
-    /// The secret or the certificate of this program has too weak a [role](crate::guide::security#roles) for the request.
+    /// The secret or the certificate of this program has too weak a [role](crate::transport::tcp::Role) for the request.
     /// Nothing was done.
     #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
     Forbidden {
@@ -73,7 +73,7 @@ pub enum CallError {
     #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
     /// The command has taken effect, and was sent again because its reply had not arrived. But the servers have
-    /// discarded the reply, to stay within [their limit](crate::guide::limits#sessions).
+    /// discarded the reply, to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRefusal::ResponseDiscarded)]
     ReplyDiscarded,
     /// [`Replicated::query`](super::Replicated::query) does not answer this command, for example because it changes the

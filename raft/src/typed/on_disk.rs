@@ -33,7 +33,7 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 /// A replicated state that stores its data durably itself, for example in an embedded database.
 ///
 /// Use this for states that do not fit into memory, or that are too large to be written to a snapshot again and again.
-/// For all others, a [`Replicated`](super::Replicated) type is simpler. The [guide](crate::guide::state_machines)
+/// For all others, a [`Replicated`](super::Replicated) type is simpler. The guide (`docs/guide/state_machines.md`)
 /// explains when to use which, and `examples/ledger/ledger.rs` is a complete program.
 ///
 /// To start a server with such a state, pass it an [`OnDisk`], which knows how to open the state.
@@ -55,7 +55,7 @@ pub type DatabaseError = Box<dyn Error + Send + Sync>;
 ///
 /// # Errors
 /// If a command, a timer or a migration returns an error, or the commit that follows it, the replica
-/// [stops applying](crate::guide::failures) and names the index. After any other error, the server or the group stops with
+/// [stops applying](crate::node::Failure) and names the index. After any other error, the server or the group stops with
 /// [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state continues from
 /// the last commit, and the log has all later commands. So return only errors of the disk and the database this way.
 /// Report invalid commands in the reply.
@@ -170,7 +170,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         Ok(None)
     }
 
-    /// Returns the digest by which servers [compare their replicas](crate::guide::determinism). It is called on another
+    /// Returns the digest by which servers compare their replicas (`docs/guide/state_machines.md`). It is called on another
     /// thread, and may take long. By default there is none, and the replicas are reported as **unchecked**.
     ///
     /// The digest must be logical: [add up](Digest) the digests of all rows, without the metadata of the library. The files

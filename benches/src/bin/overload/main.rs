@@ -1,5 +1,5 @@
 //! `cargo run --release -p quorate-benches --bin overload`: overloads three server processes, and checks what
-//! `raft/src/guide/limits.md` promises about that.
+//! `docs/guide/limits.md` promises about that.
 //!
 //! The gates are: no election, memory within the guide's formula, and a modest client and an operator that are served. The
 //! throughput is only reported. The aim is 80 % of the best.

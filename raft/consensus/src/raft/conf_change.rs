@@ -9,7 +9,7 @@
 //! may still use the old membership, and wait for servers that were switched off. So a change counts as done when it is
 //! **settled**: after the leader has applied it, the leader appends one more entry, and that entry is committed by the
 //! new voters. Each append with that entry also says that the change is committed, and a follower writes both to disk
-//! together. So then a majority of the new voters has the new membership on disk. `docs/membership.md` compares this
+//! together. So then a majority of the new voters has the new membership on disk. `docs/design.md` compares this
 //! with other ways.
 
 use alloc::boxed::Box;

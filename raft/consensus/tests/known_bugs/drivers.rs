@@ -1,4 +1,4 @@
-//! Mistakes of the program that drives a node. Each is harmless, or an error: `docs/ready.md` has the list.
+//! Mistakes of the program that drives a node. Each is harmless, or an error: `docs/design.md` has the list.
 //!
 //! These tests do not use the harness, because that is a correct driver.
 

@@ -3,7 +3,7 @@
 //! A seed decides everything: how many nodes, how they are configured, and then, one step at a time, which
 //! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
 //! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
-//! It also decides the order of the calls that `docs/ready.md` leaves to the driver: how many writes and entries are
+//! It also decides the order of the calls that `docs/design.md` leaves to the driver: how many writes and entries are
 //! finished together, how late and how often they are reported, and in which order the parts of a `Ready` are handled.
 //! `restarts.rs` has the ways in which a node takes snapshots and starts again.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.

@@ -20,7 +20,7 @@ pub(super) struct Definition {
 macro_rules! kinds {
     ($($kind:ident: $name:literal, $severity:ident, $seconds:literal s, $resolved:literal;)+) => {
         /// What a [`Condition`](super::Condition) is about. It prints as its name in JSON and in the metrics.
-        /// The guide (`quorate::guide::health`) describes each.
+        /// The guide (`docs/guide/conditions.md`) describes each.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
         #[non_exhaustive]
         pub enum ConditionKind {

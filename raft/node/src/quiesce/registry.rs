@@ -3,7 +3,7 @@
 //! A thread calls nodes only after it has released the failure detector. So a node may get a call late, and after a
 //! newer one. Therefore it asks the failure detector again before it quiesces.
 //!
-//! `tests/exploration/threads/` tries every order in which threads can execute this.
+//! `tests/models/threads/` tries every order in which threads can execute this.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::group::{MAIN_NAME, describe_group};
 
 /// Why a replica on a `Server` no longer applies commands: its state has panicked or returned an error. The
-/// replica still stores the log and votes. The guide (`quorate::guide::failures`) says how to continue, and so does the text
+/// replica still stores the log and votes. The guide (`docs/guide/recovery.md`) says how to continue, and so does the text
 /// that this type prints.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Failure {

@@ -88,7 +88,7 @@
 //! # Changing the types
 //! The log and the sessions contain values that earlier versions of your program have encoded. During an update, old
 //! and new servers run at the same time. A `Server` switches to a new [version](Replicated::VERSION)
-//! when all servers know it: the guide (`quorate::guide::upgrades`) shows how. In any case, follow these rules:
+//! when all servers know it: the guide (`docs/guide/upgrades.md`) shows how. In any case, follow these rules:
 //!
 //! - **Fields and variants are known by their names**, and their order does not matter. To rename one, keep the old name
 //!   on the wire with `#[serde(rename)]`. The fields of tuples have no names, so never reorder them.
@@ -134,7 +134,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Increase it by one when the new program applies commands differently from the programs that run now. The servers
     /// continue as before until all of them know the new version. Then they all switch to it at the same entry of the
-    /// log: see the guide (`quorate::guide::upgrades`).
+    /// log: see the guide (`docs/guide/upgrades.md`).
     const VERSION: u32 = 1;
 
     /// Whether each snapshot and backup is decoded again while it is written, and compared with the state. This needs
@@ -161,7 +161,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// The time is part of the log, so it is the same on every replica. `passed` is a whole number of milliseconds. The
     /// leader measures it with its monotonic clock, and it stands still while there is no leader. Counted from the
     /// sending of its request, a lease never ends early, apart from one millisecond of rounding and the error in the
-    /// rates of the clocks. A change of leader delays it: see the guide (`quorate::guide::state_machines`).
+    /// rates of the clocks. A change of leader delays it: see the guide (`docs/guide/state_machines.md`).
     fn advance_time(&mut self, _passed: Duration) {}
 
     /// Returns the time until something happens in the state without a command, such as the end of a lease. By default,

@@ -7,7 +7,8 @@
 //! contain some of the later changes, in order. An error is only allowed if bits were flipped. Each time, the log must
 //! also continue to work.
 //!
-//! `groups.rs` does the same with a log that several groups share.
+//! `groups.rs` does the same with a log that several groups share. The tests that use `whole_node.rs` repeat bugs of other
+//! implementations with a real node.
 //!
 //! By default, only a fifth of the operations is tried. `QUORATE_OPERATION=all` tries all of them, and `QUORATE_SEEDS`
 //! sets the number of seeds. To repeat a failure, set `QUORATE_SEED` and `QUORATE_OPERATION`. With `QUORATE_TRACE`, every
@@ -23,12 +24,17 @@
 
 mod crashes;
 mod damage;
+mod failed_writes;
 mod failures;
 mod full_cluster;
 mod groups;
+mod log_files;
 mod model;
 mod node;
 mod recycled_segments;
+mod returning_members;
 mod server;
+mod snapshot_install;
 mod sweep;
+mod whole_node;
 mod workload;

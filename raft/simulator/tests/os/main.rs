@@ -1,19 +1,10 @@
-//! Tests the simulated operating system, and that the real server, client and admin run on it from a seed.
+//! Tests the simulated operating system.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
-mod backup;
-mod bootstrap;
-mod cluster;
-mod failover;
 mod files;
-mod groups;
 mod network;
-mod overload;
-mod status;
 mod threads;
-mod transport;
-mod updates;
 
 use std::time::Duration;
 

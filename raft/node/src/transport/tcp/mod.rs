@@ -38,7 +38,7 @@
 //!   vote, and add entries. In this case, the transport listens only on loopback addresses, unless
 //!   [`TcpOptions::insecure`] is set. Checksums detect accidental changes, but not attacks.
 //!
-//! The guide's page on security (`quorate::guide::security`) explains what each of them protects against.
+//! The guide's page on security (`docs/guide/security.md`) explains what each of them protects against.
 //!
 //! `docs/wire-format.md` specifies the protocol.
 //!

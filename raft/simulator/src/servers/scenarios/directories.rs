@@ -169,14 +169,16 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
 }
 
 /// Starts a server with an old copy of its directory. It may break promises that it no longer remembers, until a
-/// leader has told it what it has lost. So nothing else fails until it has caught up.
+/// leader has told it what it has lost. So nothing else fails until it has caught up, and all other replicas get the committed
+/// entries first. Otherwise its vote could elect one that lacks them, which the guide warns of.
 pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     require(cluster.hosts[at].copy.is_some(), "there is no copy of its directory")?;
     cluster.heal()?;
     check_can_lose_data(cluster, at)?;
+    cluster.converge()?;
     let copy =
         cluster.hosts[at].copy.as_ref().ok_or(Abort::Skipped("there is no copy of its directory"))?.fork(1);
-    cluster.hosts.replace_disk(at, copy, Directory::Restored, downtime + Duration::from_secs(2));
+    cluster.hosts.replace_disk(at, copy, Directory::Restored, downtime);
     cluster.hosts.on_data_lost(at);
     cluster.hosts.disturb();
     cluster.heal()?;

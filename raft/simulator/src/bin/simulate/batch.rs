@@ -1,0 +1,148 @@
+//! Runs many simulations in several threads. Each simulation uses a single thread, so the results do not depend on the
+//! number of threads.
+
+use std::{
+    io::{self, Write},
+    path::Path,
+    sync::{
+        atomic::{AtomicBool, AtomicU64, Ordering},
+        mpsc,
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use quorate_simulator::{Report, Violation};
+
+use crate::{
+    attempt::{Simulate, Times, attempt},
+    cases::{Case, Cases},
+    finding::Finding,
+    progress::Progress,
+    summary::Summary,
+};
+
+/// One seed in this many is run twice, to check that both runs are identical.
+const TWICE: u64 = 50;
+/// After this number of violations, no more seeds are begun.
+const VIOLATIONS_MAX: u64 = 20;
+/// How often the progress is updated while no simulation ends.
+const PERIOD: Duration = Duration::from_millis(200);
+
+/// The simulations to run.
+#[derive(Clone, Debug)]
+pub(crate) struct Batch {
+    /// The cases.
+    pub(crate) cases: Cases,
+    /// When to stop.
+    pub(crate) limits: Limits,
+    /// The number of threads.
+    pub(crate) jobs: usize,
+    /// Whether violations are only printed, and never end the batch.
+    pub(crate) keeps_going: bool,
+}
+
+/// When a batch ends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Limits {
+    /// After this number of seeds.
+    pub(crate) seeds: Option<u64>,
+    /// After this time, no more seeds are begun.
+    pub(crate) time: Option<Duration>,
+}
+
+impl Batch {
+    /// Runs the simulations until `stop` is set. Violations are printed to `out`, and each is stored in its own
+    /// directory below `store`.
+    ///
+    /// # Errors
+    /// Fails if a violation cannot be printed or stored.
+    pub(crate) fn run(
+        &self,
+        simulate: Simulate,
+        store: &Path,
+        stop: &AtomicBool,
+        out: &mut dyn Write,
+    ) -> Result<Summary, io::Error> {
+        let until = self.limits.time.map(|time| Instant::now() + time);
+        let (next, is_enough) = (AtomicU64::new(0), AtomicBool::new(false));
+        let take = || {
+            let is_over = stop.load(Ordering::Relaxed)
+                || is_enough.load(Ordering::Relaxed)
+                || until.is_some_and(|until| Instant::now() >= until);
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            let is_wanted = !is_over && self.limits.seeds.is_none_or(|seeds| number < seeds);
+            is_wanted.then_some(number)
+        };
+        let work = |reports: &mpsc::Sender<(Case, Report)>| {
+            while let Some(number) = take() {
+                let case = self.cases.nth(number);
+                let times = if number % TWICE == 0 { Times::Twice } else { Times::Once };
+                let report = attempt(simulate, &case.plan(), times, false);
+                if reports.send((case, report)).is_err() {
+                    return;
+                }
+            }
+        };
+        thread::scope(|scope| {
+            let (sender, reports) = mpsc::channel();
+            for _ in 0..self.jobs {
+                let sender = sender.clone();
+                scope.spawn(move || work(&sender));
+            }
+            drop(sender);
+            let collected = self.collect(&reports, Store { simulate, path: store }, &is_enough, out);
+            is_enough.store(true, Ordering::Relaxed);
+            collected
+        })
+    }
+
+    fn collect(
+        &self,
+        reports: &mpsc::Receiver<(Case, Report)>,
+        store: Store<'_>,
+        is_enough: &AtomicBool,
+        out: &mut dyn Write,
+    ) -> Result<Summary, io::Error> {
+        let mut summary = Summary::new();
+        let mut progress = Progress::new(self.limits);
+        loop {
+            match reports.recv_timeout(PERIOD) {
+                Ok((case, report)) => {
+                    let is_news = summary.add(case, &report) && !self.keeps_going;
+                    if let Some(violation) = report.violation {
+                        progress.pause(|| store.keep(case, violation, is_news, out))?;
+                    }
+                    is_enough.fetch_or(
+                        !self.keeps_going && summary.violations() >= VIOLATIONS_MAX,
+                        Ordering::Relaxed,
+                    );
+                }
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+            }
+            progress.show(&summary);
+        }
+        Ok(summary)
+    }
+}
+
+/// Where violations are stored.
+#[derive(Clone, Copy)]
+struct Store<'a> {
+    simulate: Simulate,
+    path: &'a Path,
+}
+
+impl Store<'_> {
+    /// Searches for a smaller plan and stores it, for the first violation of each guarantee. Others are only printed.
+    fn keep(self, case: Case, violation: Violation, is_news: bool, out: &mut dyn Write) -> io::Result<()> {
+        if !is_news {
+            return writeln!(out, "\n{case}: {violation}\n  once more: {}", case.replay());
+        }
+        let finding = Finding::explain(self.simulate, case, violation);
+        let folder = self.path.join(case.seed.to_string());
+        finding.store(&folder)?;
+        writeln!(out, "\n{}", finding.words(&folder))
+    }
+}

@@ -1,0 +1,102 @@
+//! Handles violations: finds the smallest plan that causes them, and writes files that show them.
+
+use std::{fs, io, path::Path};
+
+use quorate_simulator::{Failure, Violation, plan::Plan};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    attempt::{Simulate, Times, attempt},
+    cases::Case,
+};
+
+/// The smallest plan.
+pub(crate) const PLAN: &str = "plan.json";
+/// Everything that happens in it, as a web page.
+pub(crate) const PAGE: &str = "trace.html";
+/// The violated guarantee, as JSON.
+const VIOLATION: &str = "violation.json";
+/// A description of the violation, and how to repeat it.
+const REPLAY: &str = "replay.txt";
+
+/// A violation, with a small plan that shows it.
+#[derive(Debug)]
+pub(crate) struct Finding {
+    /// The case in which it was found.
+    pub(crate) case: Case,
+    /// The violation, and the smallest plan that causes it.
+    pub(crate) failure: Failure,
+}
+
+/// The description of a violation, which is stored beside its plan.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Known {
+    /// The name of the guarantee.
+    pub(crate) guarantee: String,
+    /// What went wrong, when, and on which node.
+    pub(crate) message: String,
+}
+
+impl Finding {
+    /// Searches for the smallest plan that causes the violation of a case.
+    #[must_use]
+    pub(crate) fn explain(simulate: Simulate, case: Case, violation: Violation) -> Self {
+        let times = Times::to_see(violation.guarantee);
+        let again = |plan: &Plan, keeps_records| attempt(simulate, plan, times, keeps_records);
+        Self { case, failure: Failure::explain(case.plan(), violation, &again) }
+    }
+
+    /// Stores the violation. Replaces the earlier contents of the directory.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be written.
+    pub(crate) fn store(&self, folder: &Path) -> io::Result<()> {
+        if folder.exists() {
+            fs::remove_dir_all(folder)?;
+        }
+        self.failure.store(folder)?;
+        let Violation { guarantee, .. } = &self.failure.violation;
+        let known = Known { guarantee: (*guarantee).to_owned(), message: self.failure.violation.to_string() };
+        fs::write(folder.join(VIOLATION), serde_json::to_vec_pretty(&known)?)?;
+        fs::write(folder.join(REPLAY), self.words(folder) + "\n")
+    }
+
+    /// Describes the violation. `folder` is the directory where it is stored.
+    #[must_use]
+    pub(crate) fn words(&self, folder: &Path) -> String {
+        let Failure { violation, original, plan, runs, .. } = &self.failure;
+        let (case, sizes) = (&self.case, sizes(original, plan));
+        format!(
+            "VIOLATION in {case}: {violation}\n  \
+             shrunk in {runs} runs: {sizes}\n  \
+             look at it: {}\n  \
+             run it again: cargo simulate --plan {}\n  \
+             run the original: {}",
+            folder.join(PAGE).display(),
+            folder.join(PLAN).display(),
+            case.replay()
+        )
+    }
+}
+
+/// Returns the violation that the plan in this directory caused when it was stored, if this is known.
+#[must_use]
+pub(crate) fn known(folder: &Path) -> Option<Known> {
+    serde_json::from_str(&fs::read_to_string(folder.join(VIOLATION)).ok()?).ok()
+}
+
+fn sizes(original: &Plan, plan: &Plan) -> String {
+    let of = |plan: &Plan| {
+        [
+            ("actions", plan.actions.len() as u64),
+            ("nodes", plan.voters + plan.spares),
+            ("clients", plan.clients.count as u64),
+            ("requests", plan.clients.requests),
+        ]
+    };
+    let pairs = of(original).into_iter().zip(of(plan));
+    let numbers: String =
+        pairs.map(|((name, before), (_, after))| format!("{name} {before} → {after}, ")).collect();
+    let [before, after] = [original, plan].map(|plan| plan.fault_phase.as_secs_f64());
+    format!("{numbers}seconds {before:.1} → {after:.1}")
+}

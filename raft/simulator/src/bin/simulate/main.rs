@@ -1,0 +1,86 @@
+//! Runs simulated clusters from seeds. This is `cargo simulate`.
+//!
+//! | module | |
+//! |---|---|
+//! | [`options`] | the command line |
+//! | [`cases`] | the simulation for each seed |
+//! | [`attempt`] | one simulation, with everything that can go wrong |
+//! | [`batch`], [`progress`] | many simulations in several threads; the progress line |
+//! | [`summary`] | what the simulations have exercised |
+//! | [`finding`] | violations: a smaller plan, and files that show them |
+//! | [`replay`] | executes a plan from a file |
+
+mod attempt;
+mod batch;
+mod cases;
+mod finding;
+mod options;
+mod progress;
+mod replay;
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    io::{self, Write},
+    path::Path,
+    process::ExitCode,
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use clap::Parser as _;
+use quorate_simulator::{Report, plan::Plan};
+use signal_hook::consts::SIGINT;
+
+use crate::{
+    attempt::{Times, attempt},
+    options::CommandLine,
+    replay::{ReplayError, replay},
+};
+
+/// The directory for violations.
+const STORE: &str = "target/failures";
+
+fn main() -> ExitCode {
+    let options = CommandLine::parse();
+    if let Err(error) = options.check() {
+        error.exit();
+    }
+    let mut out = io::stdout();
+    let done = match &options.plan {
+        Some(path) => replay(simulate, path, options.trace, &mut out),
+        None => run(&options).map_err(ReplayError::from),
+    };
+    match done {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+/// Executes a plan with the simulator's own state.
+fn simulate(plan: Plan, keeps_records: bool) -> Report {
+    quorate_simulator::run(plan, None, keeps_records)
+}
+
+/// Runs the program. Returns whether there were no violations.
+fn run(options: &CommandLine) -> io::Result<bool> {
+    let stop = Arc::new(AtomicBool::new(false));
+    // The second Ctrl-C ends the program at once, without waiting for the running simulations.
+    signal_hook::flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&stop))?;
+    signal_hook::flag::register(SIGINT, Arc::clone(&stop))?;
+    let (batch, mut out) = (options.batch(), io::stdout());
+    if options.trace {
+        let plan = batch.cases.nth(0).plan();
+        write!(out, "{}", attempt(simulate, &plan, Times::Once, true).trace)?;
+    }
+    let summary = batch.run(simulate, Path::new(STORE), &stop, &mut out)?;
+    writeln!(out, "\n{}\n", summary.table())?;
+    let missing = summary.not_exercised();
+    missing.iter().try_for_each(|what| writeln!(out, "{what}"))?;
+    writeln!(out, "{summary}")?;
+    Ok(summary.violations() == 0 && missing.is_empty())
+}

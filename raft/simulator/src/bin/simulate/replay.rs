@@ -1,0 +1,108 @@
+//! Executes a plan from a file.
+
+use std::{
+    fs,
+    io::{self, BufWriter, Write},
+    path::{Path, PathBuf},
+};
+
+use quorate_simulator::{
+    Report, Violation,
+    plan::{Plan, PlanError},
+    trace,
+};
+
+use crate::{
+    attempt::{Simulate, Times, attempt},
+    finding::{self, Known},
+};
+
+/// Why a plan was not executed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum ReplayError {
+    /// The file cannot be read.
+    #[error("{path} cannot be read ({source}): give --plan the plan.json of a violation")]
+    Unreadable {
+        /// The path.
+        path: PathBuf,
+        /// The error.
+        source: io::Error,
+    },
+    /// The file does not contain a plan.
+    #[error("{path} is no plan ({source}): mend it, or have it written again from its seed")]
+    NotAPlan {
+        /// The path.
+        path: PathBuf,
+        /// The error.
+        source: serde_json::Error,
+    },
+    /// The plan in the file cannot be executed.
+    #[error("the plan of {path} cannot be carried out: {source}")]
+    Unsound {
+        /// The path.
+        path: PathBuf,
+        /// The error.
+        source: PlanError,
+    },
+    /// The result cannot be printed or stored.
+    #[error("what happened cannot be stored: {0}")]
+    Output(#[from] io::Error),
+}
+
+/// Executes the plan in a file, prints the result to `out`, and stores the trace beside the plan. If `is_traced` is
+/// true, also prints everything that happens. Returns whether there was no violation.
+///
+/// # Errors
+/// Fails if the file does not contain a valid plan, or if the result cannot be printed or stored.
+pub(crate) fn replay(
+    simulate: Simulate,
+    path: &Path,
+    is_traced: bool,
+    out: &mut dyn Write,
+) -> Result<bool, ReplayError> {
+    let plan = read(path)?;
+    let folder = path.parent().unwrap_or(Path::new(""));
+    let known = finding::known(folder);
+    let times = known.as_ref().map_or(Times::Once, |known| Times::to_see(&known.guarantee));
+    let report = attempt(simulate, &plan, times, true);
+    store_traces(&report, &plan, folder)?;
+    if is_traced {
+        write!(out, "{}", report.trace)?;
+    }
+    writeln!(out, "{}", report.counts)?;
+    writeln!(out, "look at it: {}", folder.join(finding::PAGE).display())?;
+    writeln!(out, "{}", verdict(report.violation.as_ref(), known))?;
+    Ok(report.violation.is_none())
+}
+
+fn verdict(violation: Option<&Violation>, known: Option<Known>) -> String {
+    match (violation, known) {
+        (None, None) => "no guarantee is violated".to_owned(),
+        (None, Some(known)) => format!("no guarantee is violated any more; before: {}", known.message),
+        (Some(violation), Some(known)) if known.guarantee != violation.guarantee => {
+            format!(
+                "VIOLATION, but of another guarantee than before: {violation}\n  before: {}",
+                known.message
+            )
+        }
+        (Some(violation), Some(_)) => format!("VIOLATION of the same guarantee: {violation}"),
+        (Some(violation), None) => format!("VIOLATION: {violation}"),
+    }
+}
+
+fn store_traces(report: &Report, plan: &Plan, folder: &Path) -> io::Result<()> {
+    fs::write(folder.join(finding::PAGE), trace::html(plan, report))?;
+    let mut file = BufWriter::new(fs::File::create(folder.join("trace.txt"))?);
+    write!(file, "{}", report.trace)?;
+    file.flush()
+}
+
+fn read(path: &Path) -> Result<Plan, ReplayError> {
+    let text = fs::read_to_string(path)
+        .map_err(|source| ReplayError::Unreadable { path: path.to_owned(), source })?;
+    let plan: Plan =
+        text.parse().map_err(|source| ReplayError::NotAPlan { path: path.to_owned(), source })?;
+    plan.validate().map_err(|source| ReplayError::Unsound { path: path.to_owned(), source })?;
+    Ok(plan)
+}

@@ -1,0 +1,211 @@
+//! What the simulations have exercised and found.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
+
+use quorate_simulator::{Count, Counts, Report, plan::Profile};
+
+use crate::cases::Case;
+
+/// After this number of seeds, a profile should have exercised everything that it tests.
+pub(crate) const SEEDS_ENOUGH: u64 = 30;
+
+/// After so many actions of a kind, no more than half of them may have been skipped.
+const ACTIONS_ENOUGH: u64 = 100;
+
+/// What the simulations have exercised and found.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Summary {
+    groups: BTreeMap<Profile, Group>,
+    /// The guarantees that were violated.
+    guarantees: BTreeSet<&'static str>,
+    violations: u64,
+}
+
+/// What the simulations of one profile have exercised.
+#[derive(Clone, Debug, Default)]
+struct Group {
+    seeds: u64,
+    simulated: Duration,
+    requests: u64,
+    counts: Counts,
+}
+
+impl Summary {
+    /// Creates an empty summary.
+    #[must_use]
+    pub(crate) fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a simulation. Returns whether it has violated a guarantee that no earlier one has violated.
+    pub(crate) fn add(&mut self, case: Case, report: &Report) -> bool {
+        let group = self.groups.entry(case.profile).or_default();
+        group.seeds += 1;
+        group.simulated += report.simulated;
+        group.requests += report.requests;
+        group.counts += &report.counts;
+        let Some(violation) = &report.violation else { return false };
+        self.violations += 1;
+        self.guarantees.insert(violation.guarantee)
+    }
+
+    /// Returns how many simulations were run.
+    #[must_use]
+    pub(crate) fn seeds(&self) -> u64 {
+        self.groups.values().map(|group| group.seeds).sum()
+    }
+
+    /// Returns how many of them had a violation.
+    #[must_use]
+    pub(crate) fn violations(&self) -> u64 {
+        self.violations
+    }
+
+    /// Returns the simulated time of all of them together.
+    #[must_use]
+    pub(crate) fn simulated(&self) -> Duration {
+        self.groups.values().map(|group| group.simulated).sum()
+    }
+
+    /// Returns how many faults there were.
+    #[must_use]
+    pub(crate) fn faults(&self) -> u64 {
+        self.groups.values().map(|group| group.counts.faults()).sum()
+    }
+
+    fn requests(&self) -> u64 {
+        self.groups.values().map(|group| group.requests).sum()
+    }
+
+    /// Returns a sentence for each event that a profile should have caused and has not, and for each kind of action
+    /// that is mostly skipped. Profiles with few seeds, and kinds with few actions, are left out.
+    #[must_use]
+    pub(crate) fn not_exercised(&self) -> Vec<String> {
+        let enough = self.groups.iter().filter(|(_, group)| group.seeds >= SEEDS_ENOUGH);
+        let missing = enough.flat_map(|(profile, group)| {
+            let missing = profile.expected().into_iter().filter(|what| group.counts.of(*what) == 0);
+            let seeds = group.seeds;
+            missing.map(move |what| format!("{profile} did not exercise in {seeds} seeds: {}", what.name()))
+        });
+        missing.chain(mostly_skipped(self.counts().actions())).collect()
+    }
+
+    fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        self.groups.values().for_each(|group| counts += &group.counts);
+        counts
+    }
+
+    /// Returns a table of all events, with a column for each profile, and a list of all kinds of actions.
+    #[must_use]
+    pub(crate) fn table(&self) -> String {
+        let mut lines = vec![self.row("", |profile, _| profile.to_string())];
+        lines.push(self.row("seeds", |_, group| group.seeds.to_string()));
+        let hours = |group: &Group| format!("{:.1}", group.simulated.as_secs_f64() / 3600.0);
+        lines.push(self.row("hours simulated", |_, group| hours(group)));
+        lines.push(self.row("requests", |_, group| group.requests.to_string()));
+        let happened = |what: &&Count| self.groups.values().any(|group| group.counts.of(**what) > 0);
+        for what in Count::ALL.iter().filter(happened) {
+            lines.push(self.row(what.name(), |_, group| group.counts.of(*what).to_string()));
+        }
+        let never = Count::ALL.iter().filter(|what| !happened(what)).map(|what| what.name());
+        let never: Vec<_> = never.collect();
+        if !never.is_empty() {
+            lines.push(format!("never: {}", never.join(", ")));
+        }
+        for (kind, skipped, times) in self.counts().actions() {
+            let reason = skipped.map_or(String::new(), |reason| format!(", skipped because {reason}"));
+            lines.push(format!("{times:>8}  {kind}{reason}"));
+        }
+        lines.join("\n")
+    }
+
+    fn row(&self, name: &str, cell: impl Fn(Profile, &Group) -> String) -> String {
+        let cells = self.groups.iter().map(|(profile, group)| {
+            let width = profile.name().len().max(10) + 1;
+            format!("{:>width$}", cell(*profile, group))
+        });
+        format!("{name:<72}{}", cells.collect::<String>())
+    }
+}
+
+/// Returns a sentence for each kind of action that is mostly skipped.
+fn mostly_skipped<'a>(actions: impl Iterator<Item = (&'a str, Option<&'static str>, u64)>) -> Vec<String> {
+    let mut kinds = BTreeMap::<_, (u64, u64)>::new();
+    for (kind, reason, times) in actions {
+        let (all, skipped) = kinds.entry(kind).or_default();
+        (*all, *skipped) = (*all + times, *skipped + reason.map_or(0, |_| times));
+    }
+    let kinds = kinds.into_iter().filter(|(_, (all, skipped))| *all >= ACTIONS_ENOUGH && 2 * skipped > *all);
+    kinds.map(|(kind, (all, skipped))| format!("{kind} was skipped {skipped} of {all} times")).collect()
+}
+
+impl fmt::Display for Summary {
+    /// Writes the last line of the output.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seeds, faults, requests) = (self.seeds(), self.faults(), self.requests());
+        let hours = self.simulated().as_secs_f64() / 3600.0;
+        write!(f, "seeds={seeds} simulated={hours:.1}h faults={faults} ops={requests} ")?;
+        write!(f, "violations={}", self.violations)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_simulator::{Violation, trace::Trace};
+
+    use super::*;
+
+    /// Returns the report of a simulation in which nothing else has happened.
+    fn report(violation: Option<Violation>) -> Report {
+        let (simulated, counts, trace) = (Duration::from_secs(360), Counts::default(), Trace::new(false));
+        Report { simulated, counts, requests: 3, trace, violation }
+    }
+
+    fn case(profile: Profile) -> Case {
+        Case { seed: 1, profile, voters: None }
+    }
+
+    #[test]
+    fn a_profile_that_exercises_nothing_is_told_once_enough_seeds_ran() {
+        let mut summary = Summary::new();
+        for seeds in 1..SEEDS_ENOUGH {
+            summary.add(case(Profile::Bugs), &report(None));
+            assert_eq!(summary.not_exercised(), Vec::<String>::new(), "{seeds} seeds are too few to say");
+        }
+        summary.add(case(Profile::Bugs), &report(None));
+        let told = summary.not_exercised();
+        assert_eq!(told.len(), Profile::Bugs.expected().len());
+        let line = "bugs did not exercise in 30 seeds: failed commands skipped";
+        assert!(told.iter().any(|told| told == line), "{told:?}");
+    }
+
+    #[test]
+    fn a_kind_of_action_that_is_mostly_skipped_is_told() {
+        let actions =
+            [("Rare", Some("no"), 99), ("Half", None, 50), ("Half", Some("no"), 50), ("Most", None, 49)];
+        let told = mostly_skipped(
+            actions.into_iter().chain([("Most", Some("no"), 30), ("Most", Some("never"), 21)]),
+        );
+        assert_eq!(told, ["Most was skipped 51 of 100 times"]);
+    }
+
+    #[test]
+    fn the_first_violation_of_a_promise_is_news() {
+        let broken = |guarantee| {
+            let violation =
+                Violation { guarantee, message: String::new(), at: Duration::ZERO, group: 0, node: None };
+            report(Some(violation))
+        };
+        let mut summary = Summary::new();
+        let news = [Some("healing"), None, Some("healing"), Some("no panic")].map(|guarantee| {
+            summary.add(case(Profile::Mixed), &guarantee.map_or_else(|| report(None), broken))
+        });
+        assert_eq!(news, [true, false, false, true]);
+        assert_eq!(summary.to_string(), "seeds=4 simulated=0.4h faults=0 ops=12 violations=3");
+    }
+}

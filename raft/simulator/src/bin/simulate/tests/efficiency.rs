@@ -1,0 +1,48 @@
+//! Counts work that simulated clusters do more often than necessary, because this does not break anything.
+
+use std::time::Duration;
+
+use crate::simulate;
+use quorate_simulator::{
+    Count, Report,
+    plan::{DiskSettings, Fault, NetworkConditions, NodeSettings, Plan, Planned, Profile, Target},
+};
+
+const MILLISECOND: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a plan with three busy nodes, default settings, and a good network.
+fn plan() -> Plan {
+    let mut plan = Plan {
+        nodes: NodeSettings::default(),
+        network: NetworkConditions::fair(),
+        disks: DiskSettings { sync_min: MILLISECOND / 10, sync_max: MILLISECOND },
+        client_programs: Vec::new(),
+        groups: Vec::new(),
+        on_disk: false,
+        fault_phase: 16 * SECOND,
+        ..Profile::Mixed.draw(1, Some(3))
+    };
+    (plan.clients.count, plan.clients.pause, plan.clients.lost) = (8, 100 * MILLISECOND, 0);
+    plan
+}
+
+fn carry_out(plan: Plan) -> Report {
+    let report = simulate(plan, false);
+    assert_eq!(report.violation, None);
+    assert!(report.counts.of(Count::Commits) > 50, "{}", report.counts);
+    report
+}
+
+#[test]
+fn a_follower_with_a_slow_disk_is_sent_each_entry_once() {
+    for ticks in [2, 5, 10] {
+        let mut plan = plan();
+        let slow = |number| Fault::SlowDisk(plan.nodes.tick * ticks).on(Target::Machine(number), 7 * SECOND);
+        // The first election must be over, because a new leader may have to search for the end of a follower's log.
+        plan.actions = (1..=3).map(|number| Planned::new(8 * SECOND, slow(number))).collect();
+        let counts = carry_out(plan).counts;
+        let (sent, again) = (counts.of(Count::EntriesSent), counts.of(Count::EntriesSentAgain));
+        assert_eq!(again, 0, "of {sent} entries, with syncs of {ticks} ticks");
+    }
+}

@@ -1,0 +1,150 @@
+//! Compares the log's time with the true time of the simulation.
+
+use std::{ops::Range, time::Duration};
+
+use quorate::Replicated;
+use quorate_simulator::{
+    Faults, Random, Simulation,
+    plan::{Action, Fault, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
+    run,
+    typed::{Done, Step, TypedWorkload, typed},
+};
+use serde::{Deserialize, Serialize};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The log's time is rounded down to this.
+const RESOLUTION: Duration = Duration::from_millis(1);
+
+/// A state that answers each command with the log's time. It has no `next_deadline`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Stopwatch(Duration);
+
+impl Replicated for Stopwatch {
+    type Command = ();
+    type Reply = Duration;
+
+    fn apply(&mut self, (): ()) -> Duration {
+        self.0
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.0 += passed;
+    }
+}
+
+/// Clients that ask for the time, except during a quiet period. It is counted from the first reply.
+struct Timing {
+    quiet: Range<Duration>,
+    /// How much the log's time may fall behind during the run. `None` if faults can delay it without limit.
+    loss: Option<Range<Duration>>,
+    readings: Vec<Reading>,
+}
+
+/// The log's time of a command, with the true times of its request and its reply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Reading {
+    time: Duration,
+    sent: Duration,
+    answered: Duration,
+}
+
+impl TypedWorkload for Timing {
+    type State = Stopwatch;
+
+    fn state(&self) -> Stopwatch {
+        Stopwatch::default()
+    }
+
+    fn next(&mut self, _client: usize, now: Duration, _random: &mut Random) -> Step<()> {
+        if self.readings.first().is_some_and(|first| self.quiet.contains(&(now - first.answered))) {
+            Step::Pause
+        } else {
+            Step::Call(())
+        }
+    }
+
+    fn on_done(&mut self, done: Done<Stopwatch>) {
+        self.readings.extend(done.result.map(|time| Reading {
+            time,
+            sent: done.began,
+            answered: done.ended,
+        }));
+    }
+
+    fn check_end(&mut self, _state: &Stopwatch) -> Result<(), String> {
+        self.readings.sort();
+        // A lease that is granted by one command must not have ended for a later one before its length has passed.
+        let mut strictest = self.readings[0];
+        for later in &self.readings {
+            let earlier = strictest;
+            if later.time > earlier.time
+                && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION
+            {
+                return Err(format!("the log's time has run ahead between {earlier:?} and {later:?}"));
+            }
+            if later.sent + earlier.time > earlier.sent + later.time {
+                strictest = *later;
+            }
+        }
+        let Some(allowed) = &self.loss else { return Ok(()) };
+        let (first, last) = (self.readings[0], self.readings[self.readings.len() - 1]);
+        assert!(last.sent >= first.answered + self.quiet.end, "{first:?}, {last:?}");
+        let loss = (last.sent - first.answered).saturating_sub(last.time - first.time);
+        if allowed.contains(&loss) { Ok(()) } else { Err(format!("the log's time has lost {loss:?}")) }
+    }
+}
+
+#[test]
+fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
+    let settings = |simulation: Simulation| {
+        simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(12 * SECOND).groups(0)
+    };
+    let timing = || typed(Timing { quiet: 3 * SECOND..9 * SECOND, loss: None, readings: Vec::new() });
+    Simulation::check(1..=3, settings, timing);
+}
+
+/// Runs a cluster in which no command comes for 65 s, while `actions` happen at these seconds. Checks that the log's
+/// time has fallen behind by `loss`.
+fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
+    let mut plan = Plan {
+        spares: 0,
+        nodes: NodeSettings::default(),
+        network: NetworkConditions::fair(),
+        groups: Vec::new(),
+        fault_phase: 75 * SECOND,
+        actions: actions.into_iter().map(|(second, action)| Planned::new(second * SECOND, action)).collect(),
+        ..Profile::Mixed.draw(1, Some(3))
+    };
+    (plan.clients.count, plan.clients.pause, plan.clients.requests) = (1, SECOND, 10_000);
+    let timing = Timing { quiet: 5 * SECOND..70 * SECOND, loss: Some(loss), readings: Vec::new() };
+    assert_eq!(run(plan, typed(timing), false).violation, None);
+}
+
+fn crash(target: Target, down: Duration) -> Action {
+    Fault::Crash(PowerLoss::Whole).on(target, down)
+}
+
+#[test]
+fn a_long_quiet_time_counts_in_full() {
+    check_loss(Vec::new(), Duration::ZERO..RESOLUTION);
+}
+
+#[test]
+fn a_change_of_leader_loses_no_more_than_the_time_without_one() {
+    check_loss(vec![(59, crash(Target::Leader, SECOND))], Duration::ZERO..SECOND);
+}
+
+/// The new leader has not seen the quiet time itself, so it relies on the timestamps of the old one.
+#[test]
+fn the_time_in_which_all_nodes_are_down_does_not_count_and_the_time_before_it_does() {
+    let (down, election, refresh) = (13 * SECOND, 3 * SECOND, 5 * SECOND);
+    check_loss(vec![(50, Fault::CrashAll.on(Target::Leader, down))], down / 2..down + election + refresh);
+}
+
+#[test]
+fn the_time_without_a_majority_does_not_count() {
+    let (down, election) = (20 * SECOND, 3 * SECOND);
+    let actions = vec![(30, crash(Target::Follower, down)), (30, crash(Target::Follower, down))];
+    check_loss(actions, down - election..down + election + 5 * SECOND);
+}

@@ -1,0 +1,38 @@
+//! Runs simulated clusters. These tests need optimization: `cargo test-simulations` runs them.
+//!
+//! `QUORATE_SEEDS` sets the number of seeds of each profile.
+
+#![expect(
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a test should fail at once if an assumption is wrong, and show it"
+)]
+
+mod efficiency;
+mod log_time;
+mod plans;
+mod planted;
+mod seeds;
+
+use std::{env, fs, path::Path};
+
+use quorate_simulator::plan::Plan;
+
+/// Returns the number of seeds in `QUORATE_SEEDS`, or `usual`.
+fn number_of_seeds(usual: u64) -> u64 {
+    let number = |text: String| text.parse().expect("QUORATE_SEEDS is a number");
+    env::var("QUORATE_SEEDS").map_or(usual, number)
+}
+
+/// Stores a plan, and returns the command that carries it out again.
+fn replay(plan: &Plan) -> String {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../target/failures")
+        .join(format!("{}-{}", plan.profile, plan.seed));
+    let path = folder.join("plan.json");
+    fs::create_dir_all(&folder).expect("the folder can be created");
+    fs::write(&path, serde_json::to_vec_pretty(plan).expect("a plan is data")).expect("it can be written");
+    format!("cargo simulate --plan {}", path.display())
+}

@@ -1,0 +1,80 @@
+//! Executes plans that have once caused a violation, and that seeds seldom draw.
+//!
+//! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back, then
+//! `cargo mutants-check` tells when the plan no longer shows it.
+
+use std::time::Duration;
+
+use crate::simulate;
+use quorate_simulator::{
+    plan::{Action, GroupSettings, LeaderLoss, NodeSettings, Plan, Planned, Profile, Via},
+    run,
+};
+
+use super::replay;
+
+fn check(plan: &Plan) {
+    if let Some(violation) = simulate(plan.clone(), false).violation {
+        panic!("{violation}\n  run it again: {}", replay(plan));
+    }
+}
+
+/// Defines a test for each file in `plans`.
+macro_rules! stored {
+    ($($(#[$doc:meta])* $name:ident,)*) => {$(
+        $(#[$doc])*
+        #[test]
+        fn $name() {
+            check(&include_str!(concat!("../../../../plans/", stringify!($name), ".json")).parse().unwrap());
+        }
+    )*};
+}
+
+stored! {
+    /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
+    /// addresses, because a server began to look for its peers after its repair.
+    damaged_server_misses_new_addresses,
+    /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
+    /// quorum had just forgotten which followers had answered, so it found none.
+    hung_leader_finds_no_successor,
+    /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it, and so differed.
+    recovered_state_has_a_lost_entry,
+    /// A repair waited for the answer of a server that was replaced.
+    torn_write_waits_for_a_lost_server,
+    /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
+    torn_write_waits_for_lost_voter,
+    /// One server lost its directory, and a failed sync cut off a write on another one. A new server could not join meanwhile.
+    torn_write_waits_while_another_server_joins,
+}
+
+/// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It
+/// needs that snapshot because the leader was restarted.
+#[test]
+fn an_idle_group_reaches_a_learner_that_starts_late() {
+    let mut plan = Profile::Clients.draw(1, Some(1));
+    plan.nodes = NodeSettings { compact_after_bytes: 2_000, keep_entries: 0, ..NodeSettings::default() };
+    plan.on_disk = true;
+    plan.groups = vec![GroupSettings { voters: Vec::new(), keeps_guard: false, is_needed: false }];
+    let restart = Action::Quiet { lasts: Duration::ZERO, then: LeaderLoss::PowerFailure };
+    let actions = [Action::Migrate { via: Via::Admin }, restart, Action::LargeCommand];
+    plan.actions = actions.map(|action| Planned::new(plan.fault_phase, action)).into();
+    check(&plan);
+}
+
+/// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait for that.
+#[test]
+fn a_server_joins_while_a_state_on_disk_has_failed() {
+    pass_with_many_seeds(&include_str!("../../../../plans/join_after_failure.json").parse().unwrap());
+}
+
+/// The same for a server that was down while the others compacted their logs.
+#[test]
+fn a_server_is_behind_while_a_state_on_disk_has_failed() {
+    pass_with_many_seeds(&include_str!("../../../../plans/lag_after_failure.json").parse().unwrap());
+}
+
+fn pass_with_many_seeds(plan: &Plan) {
+    let violation = (plan.seed..plan.seed + 50)
+        .find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
+    assert!(violation.is_none(), "{}", violation.unwrap());
+}

@@ -1,0 +1,121 @@
+//! Tests that planted bugs are found, that their plans are made smaller and stored, and that they can be repeated.
+
+mod workload;
+
+use std::{fs, path::Path, sync::atomic::AtomicBool};
+
+use crate::{
+    attempt::Simulate,
+    batch::{Batch, Limits},
+    cases::Cases,
+    replay::{ReplayError, replay},
+    summary::Summary,
+};
+use quorate_simulator::{
+    Violation,
+    plan::{Action, Fault, Plan, Profile},
+};
+
+/// Runs a few seeds with a planted bug in two threads. Returns the summary and the output.
+fn run(simulate: Simulate, seeds: u64, store: &Path) -> (Summary, String) {
+    let cases = Cases { from: 1, profiles: vec![Profile::Mixed], voters: vec![3] };
+    let batch =
+        Batch { cases, limits: Limits { seeds: Some(seeds), time: None }, jobs: 2, keeps_going: false };
+    let mut told = Vec::new();
+    let summary = batch.run(simulate, store, &AtomicBool::new(false), &mut told).unwrap();
+    let told = String::from_utf8(told).unwrap();
+    println!("{told}");
+    (summary, told)
+}
+
+/// Returns the plan that was stored first.
+fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
+    let folders = fs::read_dir(store).unwrap().map(|folder| folder.unwrap().path());
+    let folder = folders.min().unwrap();
+    let plan = fs::read_to_string(folder.join("plan.json")).unwrap();
+    (folder, plan.parse().unwrap())
+}
+
+#[test]
+fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_repeated() {
+    let store = tempfile::tempdir().unwrap();
+    let (summary, told) = run(workload::another_after_restart, 3, store.path());
+    assert!(summary.violations() > 0);
+    let (folder, plan) = stored(store.path());
+
+    let original: Plan = fs::read_to_string(folder.join("original.json")).unwrap().parse().unwrap();
+    assert!(original.actions.len() > 2 * plan.actions.len(), "{plan:#?}");
+    assert!((1..=6).contains(&plan.actions.len()), "{:#?}", plan.actions);
+    let restarts = |action: &Action| {
+        use Fault::{Crash, CrashAll, CrashInWrite, FailSync, Stop};
+        matches!(action, Action::Fault { fault: Crash(_) | CrashAll | CrashInWrite(_) | FailSync | Stop, .. })
+            || matches!(action, Action::Admin { interrupt, .. } if !interrupt.is_zero())
+    };
+    assert!(plan.actions.iter().any(|planned| restarts(&planned.action)), "{:#?}", plan.actions);
+    for file in ["violation.json", "trace.txt", "trace.html", "replay.txt"] {
+        assert!(fs::metadata(folder.join(file)).unwrap().len() > 0, "{file}");
+    }
+    assert!(told.contains(&format!("cargo simulate --plan {}", folder.join("plan.json").display())));
+    assert!(told.contains("--profile mixed --nodes 3"), "the command for the original");
+    repeat(&folder);
+}
+
+/// Repeats a stored plan, with the bug and without it.
+fn repeat(folder: &Path) {
+    let path = folder.join("plan.json");
+    let trace = fs::read(folder.join("trace.txt")).unwrap();
+    fs::remove_file(folder.join("trace.txt")).unwrap();
+
+    let mut told = Vec::new();
+    assert!(!replay(workload::another_after_restart, &path, false, &mut told).unwrap());
+    assert!(String::from_utf8(told).unwrap().contains("VIOLATION of the same guarantee: "));
+    assert!(fs::read(folder.join("trace.txt")).unwrap() == trace, "the same happens");
+
+    let mut told = Vec::new();
+    assert!(replay(crate::simulate, &path, false, &mut told).unwrap());
+    assert!(String::from_utf8(told).unwrap().contains("no guarantee is violated any more"));
+}
+
+#[test]
+fn a_panic_is_found_like_any_broken_promise() {
+    let store = tempfile::tempdir().unwrap();
+    let (summary, told) = run(workload::panics, 3, store.path());
+    let found = summary.violations();
+    assert_eq!(found, 3, "{told}");
+    assert!(told.contains("absence of panics is violated") && told.contains("is too much"), "{told}");
+    assert!(told.contains("planted/workload.rs:"), "where it panicked: {told}");
+    assert_eq!(fs::read_dir(store.path()).unwrap().count(), 1, "the others violate the same guarantee");
+    assert_eq!(told.matches("once more: cargo simulate --seeds 1 ").count() as u64, found - 1);
+    let (_, plan) = stored(store.path());
+    assert_eq!(plan.actions, [], "it takes no fault");
+    assert!(plan.clients.requests < 200, "{:?}", plan.clients);
+}
+
+#[test]
+fn a_workload_that_is_not_deterministic_is_found() {
+    let store = tempfile::tempdir().unwrap();
+    let (summary, told) = run(workload::remembers, 1, store.path());
+    assert_eq!(summary.violations(), 1, "the first seed of a batch is run twice");
+    assert!(told.contains(Violation::DETERMINISM), "{told}");
+}
+
+#[test]
+fn a_file_that_holds_no_plan_is_refused_with_what_to_do() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("plan.json");
+    let refusal = |text: &str| {
+        fs::write(&path, text).unwrap();
+        let refused = replay(crate::simulate, &path, false, &mut Vec::new());
+        refused.map_err(|error: ReplayError| error.to_string()).unwrap_err()
+    };
+    let plan = Profile::Mixed.draw(1, Some(3));
+    let mut voterless = plan;
+    voterless.voters = 0;
+    assert!(refusal("{").contains("is no plan"));
+    assert!(refusal("{\"seed\": 1}").contains("missing field"));
+    let refused = refusal(&serde_json::to_string(&voterless).unwrap());
+    assert!(refused.contains("voters is 0: make it 1 to 32"), "{refused}");
+
+    let refused = replay(crate::simulate, &folder.path().join("none"), false, &mut Vec::new());
+    assert!(refused.unwrap_err().to_string().contains("give --plan the plan.json of a violation"));
+}

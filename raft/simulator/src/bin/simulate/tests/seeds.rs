@@ -1,0 +1,88 @@
+//! Tests that there are no violations with seeds of each profile, and that the same seed always gives
+//! the same result. `QUORATE_CASE=clients:7` runs only that seed of that profile.
+
+use std::{
+    env,
+    io::{self, Write as _},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use crate::{
+    attempt::{Times, attempt},
+    cases::Case,
+    simulate,
+    summary::{SEEDS_ENOUGH, Summary},
+};
+use quorate_simulator::{Report, plan::Profile};
+
+use super::{number_of_seeds, replay};
+
+/// The number of seeds of each profile. A seed takes some seconds, because the library is not optimized in tests.
+const SEEDS: u64 = 1;
+
+/// With at least this number of seeds, the test also checks that each profile exercises what it is for.
+const THOROUGH_SEEDS: u64 = 10;
+
+fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
+    let plan = case.plan();
+    // The first seed is run twice, and both runs must be identical.
+    let times = if case.seed == 1 { Times::Twice } else { Times::Once };
+    let report = attempt(simulate, &plan, times, false);
+    if let Some(violation) = &report.violation {
+        has_failed.store(true, Ordering::Relaxed);
+        // Unlike `eprintln!`, this is shown at once. `cargo mutants-check` records it.
+        let _ = writeln!(io::stderr(), "to run only this: QUORATE_CASE={}:{}", case.profile, case.seed);
+        panic!("{case}: {violation}\n  run it again: {}", replay(&plan));
+    }
+    report
+}
+
+/// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds while the
+/// profile has not exercised everything, until the summary reports that.
+fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
+    let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
+    for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {
+        if seed > seeds && (seeds < THOROUGH_SEEDS || missing.is_empty() || seed > SEEDS_ENOUGH) {
+            break;
+        }
+        let case = Case { seed, profile, voters: None };
+        let report = attempt_one(case, has_failed);
+        missing.retain(|count| report.counts.of(*count) == 0);
+        summary.lock().expect("it is only locked to add a report").add(case, &report);
+    }
+}
+
+#[test]
+fn no_guarantee_is_violated() {
+    let (summary, has_failed) = (Mutex::new(Summary::new()), AtomicBool::new(false));
+    if let Ok(case) = env::var("QUORATE_CASE") {
+        let (profile, seed) = case.split_once(':').expect("QUORATE_CASE is `profile:seed`");
+        let case = Case { seed: seed.parse().unwrap(), profile: profile.parse().unwrap(), voters: None };
+        attempt_one(case, &has_failed);
+        return;
+    }
+    // Each simulation uses one core.
+    thread::scope(|scope| {
+        for profile in Profile::ALL {
+            scope.spawn(|| attempt_all(*profile, &summary, &has_failed));
+        }
+    });
+    let summary = summary.into_inner().expect("it is only locked to add a report");
+    println!("{}\n{summary}", summary.table());
+    assert_eq!(summary.not_exercised(), Vec::<String>::new());
+}
+
+#[test]
+fn keeping_records_changes_nothing() {
+    let mut plan = Profile::Mixed.draw(7, None);
+    plan.fault_phase = Duration::from_secs(4);
+    plan.actions.retain(|planned| planned.at < plan.fault_phase);
+    let [kept, not] = [true, false].map(|keeps_records| simulate(plan.clone(), keeps_records));
+    assert_eq!((kept.trace.hash(), kept.counts), (not.trace.hash(), not.counts));
+    assert!(!kept.trace.records().is_empty() && not.trace.records().is_empty());
+}

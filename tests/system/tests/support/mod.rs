@@ -1,0 +1,9 @@
+//! What the tests share. Except for [`simulation`], all of it works both in simulated and in real time.
+
+pub(crate) mod log;
+pub(crate) mod servers;
+pub(crate) mod simulation;
+pub(crate) mod wait;
+pub(crate) mod words;
+
+pub(crate) use self::{log::Log, servers::*, simulation::*, wait::*, words::*};

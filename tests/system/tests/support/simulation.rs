@@ -1,0 +1,93 @@
+//! Runs a test on the simulated operating system, where a seed decides the order of all threads and every delay.
+//!
+//! A test is ordinary blocking code, but it must take its clock, threads, channels and sockets from [`quorate_simulator::os`].
+
+use std::{
+    cell::{Cell, RefCell},
+    env,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+
+use quorate_simulator::os::{self, Config, Machine, Os, Process};
+
+/// No test needs as much simulated time.
+const TIME_LIMIT: Duration = Duration::from_secs(1800);
+
+// All threads of a simulation are coroutines of one real thread, so they share these.
+thread_local! {
+    static OS: RefCell<Option<Os>> = const { RefCell::new(None) };
+    static PORTS_USED: Cell<u16> = const { Cell::new(0) };
+}
+
+/// Runs `test` with the seed 1, or with `QUORATE_SEEDS` seeds from `QUORATE_SEED` on. `QUORATE_TRACE=1` prints the events of the
+/// operating system and all log messages.
+#[track_caller]
+pub(crate) fn simulate(test: impl Fn()) {
+    let number = |name| env::var(name).map_or(1, |text| text.parse::<u64>().expect("it is a number"));
+    let (first, keep_trace) = (number("QUORATE_SEED"), env::var_os("QUORATE_TRACE").is_some());
+    for seed in first..first + number("QUORATE_SEEDS") {
+        let outcome = run(Config { seed, time_limit: TIME_LIMIT, keep_trace }, &test);
+        outcome.trace.iter().for_each(|line| println!("{line}"));
+        let name = thread::current().name().unwrap_or_default().to_owned();
+        let replay =
+            format!("QUORATE_SEED={seed} QUORATE_TRACE=1 cargo test --test system -- --exact {name}");
+        if let Err(failure) = outcome.result {
+            panic!("after {:?} of simulated time, {failure}\nReplay it: {replay}", outcome.elapsed);
+        }
+        assert!(
+            outcome.leaked_threads.is_empty(),
+            "{:?} never end\nReplay it: {replay}",
+            outcome.leaked_threads
+        );
+    }
+}
+
+/// Runs `test` once, for a test that examines the outcome itself.
+pub(crate) fn run<T>(config: Config, test: impl FnOnce() -> T) -> os::Outcome<T> {
+    PORTS_USED.set(0);
+    let outcome = os::run(config, |os| {
+        OS.set(Some(os));
+        test()
+    });
+    OS.set(None);
+    outcome
+}
+
+/// Returns the operating system of the simulation, or `None` in real time.
+pub(crate) fn try_os() -> Option<Os> {
+    OS.with_borrow(Clone::clone)
+}
+
+/// Returns the operating system of the simulation.
+pub(crate) fn os() -> Os {
+    try_os().expect("the test runs in `simulate`")
+}
+
+/// Returns unused addresses on the machine of the caller, in the order of the node ids that initial members get.
+pub(crate) fn addresses<const N: usize>() -> [String; N] {
+    let host = Process::current().machine().host();
+    [(); N].map(|()| format!("{host}:{}", 7001 + PORTS_USED.replace(PORTS_USED.get() + 1)))
+}
+
+/// Returns the data directory of the server at `address`.
+pub(crate) fn directory(address: &str) -> PathBuf {
+    PathBuf::from("/data").join(address.replace(':', "-"))
+}
+
+/// Moves a directory out of the way, as if its disk were replaced.
+pub(crate) fn lose_directory(directory: &Path) {
+    let aside = format!("/lost-{}", os().now().as_nanos());
+    os::file_system().rename(directory, Path::new(&aside)).unwrap();
+}
+
+/// The addresses of the machines 1, 2 and 3.
+pub(crate) const ON_MACHINES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
+
+/// Adds the machine `m<number>` with the address `10.0.0.<number>`.
+///
+/// Most tests run their servers in their own process. A test needs machines to kill a server, or to disturb the network.
+pub(crate) fn machine(number: u8) -> Machine {
+    os().add_machine(&format!("m{number}"), [10, 0, 0, number].into())
+}

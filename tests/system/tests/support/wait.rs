@@ -1,0 +1,86 @@
+//! Waits for something that must happen.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use quorate::{
+    internals::env::thread::{self, Thread},
+    node::{Outcome, Ticket},
+};
+pub(crate) use quorate_simulator::os::{Instant, sleep};
+
+use super::simulation::try_os;
+
+pub(crate) const MILLISECOND: Duration = Duration::from_millis(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
+/// The simulated time in which a healthy cluster does anything that a test asks of it.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// The same in real time. On a busy machine, anything may take long.
+pub(crate) const REAL_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Returns [`TIMEOUT`] in a simulation, and otherwise [`REAL_TIMEOUT`].
+pub(crate) fn timeout() -> Duration {
+    try_os().map_or(REAL_TIMEOUT, |_| TIMEOUT)
+}
+
+/// Calls `attempt` until it returns a value. The test fails if that takes longer than `limit`.
+#[track_caller]
+pub(crate) fn within<T>(limit: Duration, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(value) = attempt() {
+            return value;
+        }
+        assert!(start.elapsed() < limit, "waited for {limit:?} until {what}");
+        sleep(5 * MILLISECOND);
+    }
+}
+
+/// Like [`within`], with the usual [`timeout`].
+#[track_caller]
+pub(crate) fn eventually<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
+    within(timeout(), what, attempt)
+}
+
+/// Waits until `is_so` returns true.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+    eventually(what, || is_so().then_some(()));
+}
+
+/// Waits for the outcome of a command or a query.
+pub(crate) fn outcome<T>(ticket: Ticket<T>) -> Outcome<T> {
+    ticket.wait(timeout()).unwrap_or_else(|pending| panic!("{pending}"))
+}
+
+/// Runs `body` in another thread. The result waits for it.
+pub(crate) fn spawn<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> impl FnOnce() -> T {
+    let thread = thread::spawn("test".to_owned(), body).unwrap();
+    move || thread.join().unwrap()
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Runs a future without an async runtime. The test fails if the future does not wake this thread in time.
+pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let (mut future, start) = (pin!(future), Instant::now());
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return output;
+        }
+        thread::park_timeout(timeout());
+        assert!(start.elapsed() < timeout(), "the future has not finished");
+    }
+}

@@ -1,0 +1,98 @@
+//! The state of most tests. Each further type of state makes the compiler build the whole server again.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use quorate::{Group, Replicated, Server};
+use serde::{Deserialize, Serialize};
+
+use super::{MILLISECOND, sleep, timeout};
+
+/// Counts how often each word was added.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Words {
+    pub(crate) counts: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Add(String),
+    Count(String),
+    Panic,
+}
+
+impl Replicated for Words {
+    type Command = Command;
+    type Reply = u64;
+
+    fn apply(&mut self, command: Command) -> u64 {
+        match command {
+            Command::Add(word) => {
+                Hold::wait(&word);
+                let count = self.counts.entry(word).or_default();
+                *count += 1;
+                *count
+            }
+            Command::Count(_) => self.query(&command).unwrap_or_default(),
+            Command::Panic => panic!("no more words"),
+        }
+    }
+
+    fn query(&self, command: &Command) -> Option<u64> {
+        match command {
+            Command::Count(word) => {
+                Hold::wait(word);
+                Some(self.counts.get(word).copied().unwrap_or_default())
+            }
+            Command::Add(_) | Command::Panic => None,
+        }
+    }
+}
+
+pub(crate) fn add(word: &str) -> Command {
+    Command::Add(word.to_owned())
+}
+
+pub(crate) fn count(word: &str) -> Command {
+    Command::Count(word.to_owned())
+}
+
+/// Starts the replica of a named group.
+pub(crate) fn start_on(server: &Server<Words>, name: &str) -> Group<Words> {
+    server.group(name).timeout(timeout()).start(Words::default()).unwrap().with_timeout(timeout())
+}
+
+thread_local! {
+    /// The words that are held in the simulation of this thread, and how many calls have waited for each.
+    static HELD: Mutex<BTreeMap<String, Arc<Mutex<u32>>>> = Mutex::default();
+}
+
+/// While this exists, the simulated state machines do not return from a command or a query with its word.
+pub(crate) struct Hold(String, Arc<Mutex<u32>>);
+
+impl Hold {
+    pub(crate) fn new(word: &str) -> Self {
+        let calls = Arc::default();
+        HELD.with(|held| held.lock().insert(word.to_owned(), Arc::clone(&calls)));
+        Self(word.to_owned(), calls)
+    }
+
+    /// Returns how many calls have begun to wait.
+    pub(crate) fn calls(&self) -> u32 {
+        *self.1.lock()
+    }
+
+    fn wait(word: &str) {
+        let calls = || HELD.with(|held| held.lock().get(word).cloned());
+        calls().inspect(|calls| *calls.lock() += 1);
+        while calls().is_some() {
+            sleep(5 * MILLISECOND);
+        }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        HELD.with(|held| held.lock().remove(&self.0));
+    }
+}

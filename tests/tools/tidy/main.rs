@@ -1,0 +1,72 @@
+//! Checks the style rules of `CONTRIBUTING.md` that neither the compiler nor clippy checks, for the repository's own files.
+//!
+//! Each failure names the file and the line, and says what to write instead.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::panic,
+    reason = "a test should fail at once if an assumption is wrong"
+)]
+
+mod documents;
+mod guarantees;
+mod layers;
+mod limits;
+mod monitoring;
+mod source;
+mod warnings;
+
+use source::{Source, is_library, repository, sources};
+
+/// Fails with one line for each offence.
+fn expect_none(offences: &[String], instead: &str) {
+    assert!(offences.is_empty(), "{instead}:\n  {}", offences.join("\n  "));
+}
+
+/// Returns whether `text` contains `word` as a whole identifier.
+fn names(text: &str, word: &str) -> bool {
+    let is_part = |c: char| c.is_alphanumeric() || c == '_';
+    text.match_indices(word).any(|(start, _)| {
+        let (before, after) = (&text[..start], &text[start + word.len()..]);
+        !before.ends_with(is_part) && !after.starts_with(is_part)
+    })
+}
+
+#[test]
+fn public_errors_show_their_text_through_debug() {
+    let library = sources().into_iter().filter(|file| file.path.starts_with("raft/") && is_library(file));
+    let mut offences = Vec::new();
+    for file in library {
+        for (start, line) in file.lines.iter().enumerate() {
+            let derives =
+                line.contains("derive(") && names(line, "Debug") && line.contains("thiserror::Error");
+            let mut items =
+                file.lines[start..].iter().filter(|line| names(line, "enum") || names(line, "struct"));
+            if derives && items.next().is_some_and(|item| item.starts_with("pub ")) {
+                offences.push(file.at(start + 1, line));
+            }
+        }
+    }
+    expect_none(&offences, "leave `Debug` out, and invoke `debug_as_display!` below the type");
+}
+
+#[test]
+fn every_file_opens_with_what_it_is() {
+    let silent = |file: &&Source| !file.lines.first().is_some_and(|line| line.starts_with("//! "));
+    let offences: Vec<_> = sources().iter().filter(silent).map(|file| file.path.clone()).collect();
+    expect_none(&offences, "open the file with `//!` and one sentence");
+}
+
+#[test]
+fn every_module_of_the_library_is_on_the_map() {
+    let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
+    let files = sources();
+    // Only the folders directly in `raft/src` count. Each of them explains its own files.
+    let folders =
+        files.iter().filter_map(|file| file.path.strip_prefix("raft/src/")?.strip_suffix("/mod.rs"));
+    let is_on_map =
+        |folder: &str| map.contains(&format!("{folder}/")) || map.contains(&format!("`{folder}`"));
+    let missing = folders.filter(|folder| !folder.contains('/') && !is_on_map(folder));
+    let offences: Vec<_> = missing.map(str::to_owned).collect();
+    expect_none(&offences, "say in docs/ARCHITECTURE.md what the module is for");
+}

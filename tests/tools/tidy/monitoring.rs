@@ -1,0 +1,65 @@
+//! Checks the files for Prometheus and Grafana: they may only use metrics that exist.
+
+use std::{collections::BTreeSet, fs, process::Command};
+
+use serde_json::Value;
+
+use super::{expect_none, source::repository};
+
+fn read(path: &str) -> String {
+    fs::read_to_string(repository().join(path)).unwrap()
+}
+
+/// Returns the names of metrics in a text, without the suffixes of histograms.
+fn metrics(text: &str) -> BTreeSet<String> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let names = words.filter(|word| word.starts_with("quorate_"));
+    names.map(|name| name.strip_suffix("_bucket").unwrap_or(name).to_owned()).collect()
+}
+
+/// Finds all texts with this `key` in the dashboard.
+fn texts(value: &Value, key: &str, found: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            found.extend(fields.get(key).and_then(Value::as_str).map(str::to_owned));
+            fields.values().for_each(|value| texts(value, key, found));
+        }
+        Value::Array(values) => values.iter().for_each(|value| texts(value, key, found)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+#[test]
+fn alerts_and_dashboards_ask_for_metrics_that_exist() {
+    // Another test compares this table with the metrics of servers.
+    let known = metrics(&read("docs/metrics.md"));
+    let dashboard: Value = serde_json::from_str(&read("docs/monitoring/grafana.json")).unwrap();
+    let (mut queries, mut titles) = (Vec::new(), Vec::new());
+    texts(&dashboard, "expr", &mut queries);
+    texts(&dashboard, "title", &mut titles);
+    assert!(queries.len() > 20 && titles.len() > 10, "the dashboard has another form");
+    let pages = ["determinism", "failures", "health", "limits", "operations", "security", "warnings"];
+    let guide = pages.map(|page| read(&format!("docs/guide/{page}.md"))).concat();
+    for (file, text) in [
+        ("grafana.json", queries.join("\n")),
+        ("alerts.yml", read("docs/monitoring/alerts.yml")),
+        ("the guide", guide),
+    ] {
+        let asked = metrics(&text);
+        assert!(asked.len() > 5, "{file} asks for nothing");
+        let unknown: Vec<_> = asked.difference(&known).cloned().collect();
+        expect_none(&unknown, &format!("{file} asks for metrics that are not in docs/metrics.md"));
+    }
+}
+
+#[test]
+fn alerts_are_raised_when_they_should_be() {
+    let rules = repository().join("docs/monitoring/alerts.test.yml");
+    match Command::new("promtool").args(["test", "rules"]).arg(rules).output() {
+        Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
+        Err(error) if std::env::var_os("CI").is_some() => {
+            panic!("cannot run promtool ({error}): run .ci/tools")
+        }
+        Err(_) => println!("skipped: there is no promtool, which comes with Prometheus"),
+    }
+}
