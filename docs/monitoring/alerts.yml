@@ -2,7 +2,7 @@
 #
 # All servers of one cluster must be scraped by one job of their own, since the rules tell clusters apart by the label `job`.
 # `severity: page` means that somebody should be woken, `severity: ticket` that somebody should look on the next working day.
-# What each alert means, and what to do: the chapter "Operations" of the guide, docs/guide/operations.md.
+# docs/guide/operations.md and docs/guide/conditions.md say what to do.
 groups:
   - name: quorate
     rules:

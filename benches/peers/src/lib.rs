@@ -3,7 +3,7 @@
 //! A comparison is a module of its own with a function that measures and gives a [`report::Comparison`]; a line in
 //! [`COMPARISONS`] makes `cargo compare` run it. It measures both sides in turns, round after round, so that whatever
 //! else the machine does falls on both, and so that each round has a ratio of its own. How the results are told is
-//! the same for all: a table and a line for each ratio ([`report`]), a file for programs, and a plot ([`plot`]).
+//! the same for all: a table and a line for each ratio ([`report`]), and a file for programs.
 
 pub mod cluster;
 pub mod disk;
@@ -14,7 +14,6 @@ pub mod log_replication;
 pub mod machine;
 pub mod memory;
 pub mod options;
-pub mod plot;
 pub mod report;
 
 pub use options::{Omitted, Options};

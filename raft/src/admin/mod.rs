@@ -369,7 +369,7 @@ impl GroupAdmin {
 
     /// Skips the command at `index` of the log, at which all replicas have [failed](crate::node::Failure). The decision is
     /// permanent: the command never takes effect, even with a corrected program. Each server restarts its replica, which then
-    /// applies the log without the command.
+    /// applies the log without the command. Other servers than the one that was asked may need a moment longer.
     ///
     /// Every replica must first confirm that it has not applied the command. The operation is refused if one has, or does not answer.
     /// [Remove](Admin::remove) a server first that is lost for good. Only commands can be skipped: a failure of `advance_time` or

@@ -130,8 +130,12 @@ impl ReplicaSlot {
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
     pub(crate) fn reconcile(&self) -> Result<(), ServerError> {
         let (context, runner) = (&self.context, &mut *self.runner.lock());
+        if self.ended().is_some() {
+            // `end` stops the replica, and reports it if that hangs.
+            return Ok(());
+        }
         // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
-        let spec = context.spec(self.group).filter(|_| self.ended().is_none() && !runner.is_restarting);
+        let spec = context.spec(self.group).filter(|_| !runner.is_restarting);
         if spec.as_ref().map(|spec| spec.node) == self.replica().map(|replica| replica.id()) {
             return Ok(());
         }

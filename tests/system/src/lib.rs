@@ -29,6 +29,8 @@
 pub mod client;
 mod convergence;
 mod disaster_recovery;
+#[cfg(doctest)]
+mod documents;
 pub mod history;
 pub mod options;
 mod placement;

@@ -5,7 +5,10 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use super::{expect_none, source::repository};
+use super::{
+    expect_none,
+    source::{repository, sources},
+};
 
 fn read(path: impl AsRef<Path>) -> String {
     fs::read_to_string(repository().join(path)).unwrap()
@@ -47,7 +50,7 @@ fn links(text: &str) -> Vec<String> {
     found
 }
 
-/// Returns the anchors of a document's headings, as GitHub and rustdoc generate them.
+/// Returns the anchors of a document's headings, as GitHub generates them.
 fn anchors(text: &str) -> Vec<String> {
     let headings = text.lines().filter(|line| line.starts_with('#') && line.contains("# "));
     let anchor = |heading: &str| -> String {
@@ -63,11 +66,9 @@ fn anchors(text: &str) -> Vec<String> {
 
 /// Returns the file that a link leads to, if it is in the repository.
 fn target(from: &Path, link: &str) -> Option<PathBuf> {
-    // This is a page of the guide.
-    if let Some(page) = link.strip_prefix("super::") {
-        return Some(from.with_file_name(page).with_extension("md"));
-    }
-    if link.contains("::") || link.contains("://") || link.starts_with("mailto:") {
+    // Only the READMEs that rustdoc includes may link to items.
+    let is_item = link.contains("::") && from.ends_with("README.md") && !from.starts_with("docs");
+    if is_item || link.contains("://") || link.starts_with("mailto:") {
         return None;
     }
     Some(if link.is_empty() { from.to_owned() } else { from.parent()?.join(link) })
@@ -104,16 +105,22 @@ fn links_between_documents_lead_somewhere() {
     expect_none(&offences, "these links lead nowhere");
 }
 
-/// Rustdoc cannot link to the files of the repository, so the guide names them by their paths.
+/// Rustdoc cannot link to the files of the repository, so comments name them by their paths.
 #[test]
-fn files_that_the_guide_names_exist() {
-    let folders = ["docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
+fn files_that_documents_and_comments_name_exist() {
+    let folders = ["benches/", "docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
+    let pages = documents().into_iter().map(|page| (page.display().to_string(), read(page)));
+    let comments = sources().into_iter().map(|file| {
+        let comments = file.lines.into_iter().filter(|line| line.trim_start().starts_with("//"));
+        (file.path, comments.collect())
+    });
     let mut offences = Vec::new();
-    for page in documents().iter().filter(|path| path.starts_with("docs/guide")) {
-        for quoted in read(page).split('`').filter(|text| folders.iter().any(|f| text.starts_with(f))) {
+    for (path, text) in pages.chain(comments) {
+        for quoted in text.split('`').filter(|text| folders.iter().any(|f| text.starts_with(f))) {
             let file = quoted.split_once("::").map_or(quoted, |(file, _)| file);
-            if !repository().join(file).exists() {
-                offences.push(format!("{}: {file}", page.display()));
+            // A path may also begin at a package or a module above the text.
+            if !Path::new(&path).ancestors().any(|base| repository().join(base).join(file).exists()) {
+                offences.push(format!("{path}: {file}"));
             }
         }
     }
@@ -143,14 +150,6 @@ fn the_first_pages_show_the_code_that_runs() {
     assert_eq!(program("README.md"), program("raft/src/lib.rs"));
 }
 
-#[test]
-fn the_guide_shows_the_example_with_axum_as_it_is() {
-    let example = read("examples/axum/src/main.rs");
-    let example = example.split("\n#[cfg(test)]").next().unwrap();
-    let is_shown = read("docs/guide/async_programs.md").contains(example);
-    assert!(is_shown, "copy examples/axum/src/main.rs into docs/guide/async_programs.md, without its tests");
-}
-
 /// Rustdoc does not compile these excerpts. Each must be a sequence of whole lines of the example, apart from indentation.
 #[test]
 fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
@@ -168,24 +167,52 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
 }
 
 #[test]
-fn the_guide_shows_the_first_maelstrom_node_as_it_is() {
+fn the_readme_of_maelstrom_nodes_shows_the_first_example_as_it_is() {
     let example = read("maelstrom-adapter/examples/echo.rs");
     let (_, code) = example.split_once("\n\n").unwrap();
-    for shown in ["docs/guide/maelstrom.md", "maelstrom-adapter/node/README.md"] {
-        assert!(
-            read(shown).contains(code),
-            "copy maelstrom-adapter/examples/echo.rs into {shown}, without its head"
-        );
-    }
+    let is_shown = read("maelstrom-adapter/node/README.md").contains(code);
+    assert!(
+        is_shown,
+        "copy maelstrom-adapter/examples/echo.rs into maelstrom-adapter/node/README.md, without its head"
+    );
 }
 
 #[test]
-fn the_guide_shows_the_versions_of_a_program_that_a_test_updates() {
-    let page = read("docs/guide/upgrades.md");
-    for version in 1..=3 {
-        let program = format!("raft/tests/nodes/program_versions/version_{version}.rs");
-        let text = read(&program);
-        let (_, code) = text.split_once("\n\n").unwrap();
-        assert!(page.contains(code), "copy {program} into docs/guide/upgrades.md, without its head");
-    }
+fn every_kind_of_condition_is_in_the_guide() {
+    let (table, guide) = (read("raft/env/src/health/kind.rs"), read("docs/guide/conditions.md"));
+    let names: Vec<_> =
+        table.lines().filter_map(|line| line.split_once(": \"")?.1.split('"').next()).collect();
+    assert!(names.len() > 20, "the table has another form");
+    let missing = names.into_iter().filter(|name| !guide.contains(&format!("| `{name}` |")));
+    expect_none(
+        &missing.map(str::to_owned).collect::<Vec<_>>(),
+        "describe these in docs/guide/conditions.md",
+    );
+}
+
+#[test]
+fn the_constants_on_the_page_of_limits_have_their_values() {
+    // Each is in an HTML comment: `path: NAME = value`.
+    let page = read("docs/guide/limits.md");
+    let comments: Vec<_> = page.split("<!-- ").skip(1).filter_map(|rest| rest.split(" -->").next()).collect();
+    assert!(comments.len() > 2, "the page has another form");
+    let is_outdated = |comment: &&str| {
+        let (path, constant) = comment.split_once(": ").unwrap();
+        let (name, value) = constant.split_once(" = ").unwrap();
+        let (name, value) = (format!("const {name}: "), format!(" = {value};"));
+        !read(path).lines().any(|line| line.contains(&name) && line.ends_with(&value))
+    };
+    let offences: Vec<_> = comments.into_iter().filter(is_outdated).map(str::to_owned).collect();
+    expect_none(&offences, "the code has other values: update docs/guide/limits.md");
+}
+
+#[test]
+fn the_code_in_every_page_of_the_guide_is_compiled() {
+    let included = read("tests/system/src/documents.rs");
+    let pages = documents().into_iter().filter(|page| page.starts_with("docs/guide"));
+    let with_code =
+        pages.filter(|page| read(page).lines().any(|line| ["```rust", "```rust,no_run"].contains(&line)));
+    let offences: Vec<_> =
+        with_code.map(|page| page.display().to_string()).filter(|page| !included.contains(page)).collect();
+    expect_none(&offences, "add these pages to tests/system/src/documents.rs");
 }

@@ -11,10 +11,8 @@
 mod documents;
 mod guarantees;
 mod layers;
-mod limits;
 mod monitoring;
 mod source;
-mod warnings;
 
 use source::{Source, is_library, repository, sources};
 

@@ -38,7 +38,7 @@ fn alerts_and_dashboards_ask_for_metrics_that_exist() {
     texts(&dashboard, "expr", &mut queries);
     texts(&dashboard, "title", &mut titles);
     assert!(queries.len() > 20 && titles.len() > 10, "the dashboard has another form");
-    let pages = ["determinism", "failures", "health", "limits", "operations", "security", "warnings"];
+    let pages = ["conditions", "limits", "operations", "recovery", "security", "state_machines"];
     let guide = pages.map(|page| read(&format!("docs/guide/{page}.md"))).concat();
     for (file, text) in [
         ("grafana.json", queries.join("\n")),

@@ -48,32 +48,8 @@ pub(crate) fn is_library(file: &Source) -> bool {
 }
 
 impl Source {
-    /// Returns the lines that are neither comments nor tests, with their numbers. Strings are blanked.
-    pub(crate) fn code(&self) -> impl Iterator<Item = (usize, &str)> {
-        let is_tests = self.path.ends_with("tests.rs")
-            || self.path.contains("/tests/")
-            || self.path.starts_with("tests/");
-        // Tests are at the end of the file that they test.
-        let in_library = !is_tests || self.path.starts_with("tests/");
-        let end =
-            self.lines.iter().position(|line| line.starts_with("#[cfg(test)]")).unwrap_or(self.lines.len());
-        let numbered =
-            self.lines[..end].iter().enumerate().map(|(number, line)| (number + 1, without_comment(line)));
-        numbered.filter(move |(_, line)| in_library && !line.trim().is_empty())
-    }
-
     /// Returns the location and the text of a line, for a failure.
     pub(crate) fn at(&self, number: usize, line: &str) -> String {
         format!("{}:{number}: {}", self.path, line.trim())
     }
 }
-
-/// Returns the line up to its comment. This is not exact if a string contains `//`, which is good enough for the
-/// checks.
-fn without_comment(line: &str) -> &str {
-    if line.trim_start().starts_with("//") { "" } else { line.split(" // ").next().unwrap_or_default() }
-}
-
-/// The folders with the code that runs in servers.
-pub(crate) const LIBRARY: [&str; 5] =
-    ["raft/src/", "raft/consensus/src/", "raft/env/src/", "raft/log/src/", "raft/node/src/"];

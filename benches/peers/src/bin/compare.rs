@@ -16,7 +16,7 @@ use peers::{
     log_replication::Workload,
     machine,
     machine::Machine,
-    plot,
+    
     report::Comparison,
 };
 use serde::Serialize;
@@ -24,7 +24,7 @@ use serde::Serialize;
 /// Compares Quorate with its peers: the same work, on the same machine, in the same minute.
 ///
 /// Prints a table for each comparison, and at the end a line for each ratio: how many times better Quorate is. Puts
-/// both into target/compare, for programs (JSON) and as a plot (SVG). See benches/peers/README.md for what is measured
+/// both into target/compare, as JSON. See benches/README.md for what is measured
 /// and why it is fair.
 #[derive(Parser)]
 #[command(name = "cargo compare", after_help = comparisons())]
@@ -131,11 +131,10 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Puts a comparison where programs and people find it again.
+/// Puts a comparison where programs find it again.
 fn keep(machine: &Machine, comparison: &Comparison, directory: &Path) -> Result<(), Failure> {
     let file = File::create(directory.join(format!("{}.json", comparison.name)))?;
-    serde_json::to_writer_pretty(file, &Record { machine, comparison })?;
-    plot::draw(comparison, &directory.join(format!("{}.svg", comparison.name)))
+    Ok(serde_json::to_writer_pretty(file, &Record { machine, comparison })?)
 }
 
 fn comparisons() -> String {

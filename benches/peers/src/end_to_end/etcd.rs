@@ -58,6 +58,9 @@ impl Store for Etcd {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", members.join(",")),
             format!("--quota-backend-bytes={}", 8_u64 << 30),
+            // These are our defaults, in milliseconds. Those of etcd are twice as long.
+            "--heartbeat-interval=50".to_owned(),
+            "--election-timeout=500".to_owned(),
         ];
         [self.program.clone().into()].into_iter().chain(flags.map(Into::into)).collect()
     }

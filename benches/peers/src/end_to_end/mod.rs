@@ -3,7 +3,7 @@
 //! - **The same work.** Puts and linearizable reads (etcd's default) of keys that are drawn from one seed. A fixed number
 //!   of requests is in flight, and every answer is checked.
 //! - **The same machine.** Each store is three processes with their default settings, so everything is on disk before it is
-//!   acknowledged. Both stores run all the time, but only one is under load. Which one begins changes with each round.
+//!   acknowledged. The only exception is that etcd gets our election timeout. Both stores run all the time, but only one is under load. Which one begins changes with each round.
 //! - **The same kind of client.** There is one client with one connection to the leader, which is what etcd is best at.
 //!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
 //!   In the case `blockingput`, each is a thread. In `batchput`, we get 64 puts in one command, and etcd does not.

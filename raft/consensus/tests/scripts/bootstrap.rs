@@ -35,14 +35,14 @@ pub(crate) fn found(
         let knows_initial_members = !uninitialized.contains(&id);
         let known = if knows_initial_members { membership.clone() } else { Membership::default() };
         let storage = fill_storage(arguments, id, &known)?;
-        let mut server = Server::new(config, storage, known, Decisions::down_to(level));
+        let mut server = Server::new(config, storage, known, Decisions::down_to(level), journal.clone());
         server.is_slow = arguments.option_of("slow", id)?.unwrap_or(false);
         servers.insert(id, server);
     }
     // The options of one node were asked for once for each of the others too.
     arguments.finish()?;
     for server in servers.values_mut() {
-        server.start(Some(server.storage.initial_state()?.snapshot_index), journal)?;
+        server.start(Some(server.storage.initial_state()?.snapshot_index))?;
     }
     Ok(servers)
 }

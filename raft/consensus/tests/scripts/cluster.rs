@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::{Envelope, NodeId, RawNode};
+use quorate_consensus::{Envelope, LogIndex, NodeId, RawNode};
 
 use crate::{
     arguments::{Arguments, Parse, Refusal},
     bootstrap,
-    network::{self, Network, Selection},
+    network::{Network, Selection},
     node::Server,
     output::Journal,
 };
@@ -24,7 +24,7 @@ impl Cluster {
     const MOST_MESSAGES: usize = 10_000;
 
     pub(crate) fn found(&mut self, arguments: &mut Arguments<'_>) -> Result<(), Refusal> {
-        self.network = Network::default();
+        self.network = Network::new(self.journal.clone());
         self.servers = bootstrap::found(arguments, &self.journal)?;
         Ok(())
     }
@@ -40,17 +40,14 @@ impl Cluster {
 
     /// Calls a node, and executes what it then wants done.
     pub(crate) fn call<T>(&mut self, id: NodeId, call: impl FnOnce(&mut RawNode) -> T) -> Result<T, Refusal> {
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
-        let result = server.call(&self.journal, call)?;
+        let result = self.server(id)?.call(call)?;
         self.settle(id)?;
         Ok(result)
     }
 
     pub(crate) fn settle(&mut self, id: NodeId) -> Result<(), Refusal> {
-        let journal = &self.journal;
-        let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        let sent = server.settle(journal)?;
-        sent.into_iter().for_each(|envelope| self.network.send(envelope, journal));
+        let sent = self.server(id)?.settle()?;
+        self.network.send(sent);
         Ok(())
     }
 
@@ -61,14 +58,14 @@ impl Cluster {
         call: impl FnOnce(&mut RawNode) -> Result<T, E>,
         accepted: impl FnOnce(&mut Server, T) -> Option<String>,
     ) -> Result<(), Refusal> {
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
-        match server.call(&self.journal, call)? {
+        let server = self.server(id)?;
+        match server.call(call)? {
             Ok(value) => {
                 if let Some(line) = accepted(server, value) {
-                    server.tell(line, &self.journal);
+                    server.tell(line);
                 }
             }
-            Err(error) => server.tell(format_args!("{error} -> refuse"), &self.journal),
+            Err(error) => server.tell(format_args!("{error} -> refuse")),
         }
         self.settle(id)
     }
@@ -81,7 +78,7 @@ impl Cluster {
     fn deliver_one(&mut self, envelope: Envelope) -> Result<(), Refusal> {
         let to = envelope.to;
         if self.servers.get(&to).is_none_or(|server| !server.is_up()) {
-            network::lose(&envelope, &self.journal);
+            self.network.lose(&envelope);
             return Ok(());
         }
         self.ask(to, |raw| raw.step(envelope), |_, ()| None)
@@ -89,7 +86,7 @@ impl Cluster {
 
     pub(crate) fn drop(&mut self, selection: &Selection) {
         for envelope in self.network.take(selection) {
-            network::lose(&envelope, &self.journal);
+            self.network.lose(&envelope);
         }
     }
 
@@ -109,7 +106,7 @@ impl Cluster {
     fn work_of_slow(&mut self, nodes: &[NodeId]) -> Result<bool, Refusal> {
         for id in nodes {
             let is_idle = self.servers.get(id).is_none_or(|server| !server.is_slow || !server.is_up());
-            if !is_idle && (self.take_ready(*id)? || self.write(*id)? || self.apply(*id)?) {
+            if !is_idle && (self.take_ready(*id)? || self.write(*id)? || self.server(*id)?.finish_apply()?) {
                 return Ok(true);
             }
         }
@@ -117,29 +114,15 @@ impl Cluster {
     }
 
     pub(crate) fn take_ready(&mut self, id: NodeId) -> Result<bool, Refusal> {
-        let journal = &self.journal;
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
-        let sent = server.take_ready(journal)?;
-        Ok(self.send_all(sent))
+        let Some(sent) = self.server(id)?.take_ready()? else { return Ok(false) };
+        self.network.send(sent);
+        Ok(true)
     }
 
     pub(crate) fn write(&mut self, id: NodeId) -> Result<bool, Refusal> {
-        let journal = &self.journal;
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
-        let sent = server.finish_write(journal)?;
-        Ok(self.send_all(sent))
-    }
-
-    pub(crate) fn apply(&mut self, id: NodeId) -> Result<bool, Refusal> {
-        let journal = &self.journal;
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
-        server.finish_apply(journal)
-    }
-
-    fn send_all(&mut self, sent: Option<Vec<Envelope>>) -> bool {
-        let happened = sent.is_some();
-        sent.into_iter().flatten().for_each(|envelope| self.network.send(envelope, &self.journal));
-        happened
+        let Some(sent) = self.server(id)?.finish_write()? else { return Ok(false) };
+        self.network.send(sent);
+        Ok(true)
     }
 
     /// One tick for each of `nodes` that is up.
@@ -152,14 +135,10 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn restart(
-        &mut self,
-        id: NodeId,
-        applied: Option<quorate_consensus::LogIndex>,
-    ) -> Result<(), Refusal> {
-        let server = self.servers.get_mut(&id).ok_or_else(|| format!("there is no {id}"))?;
+    pub(crate) fn restart(&mut self, id: NodeId, applied: Option<LogIndex>) -> Result<(), Refusal> {
+        let server = self.server(id)?;
         server.crash();
-        server.start(applied, &self.journal)?;
+        server.start(applied)?;
         self.settle(id)
     }
 }

@@ -1,4 +1,33 @@
-//! The commands of the language. `tests/README.md` lists them.
+//! The commands of the language.
+//!
+//! Nothing happens without a command. A node executes each Ready at once, unless it is `slow`. A message stays in the
+//! network until it is delivered or dropped. Time passes only with `tick` and `run`. All orders and seeds are fixed.
+//!
+//! | command | what |
+//! |---|---|
+//! | `cluster nodes=3` | nodes 1 to 3, all voters. Also `voters="1 2" learners="3 4" outgoing="1 5"`; `spare="6"` for nodes that are no members yet, `uninitialized="6"` for those of them that do not even know the initial members |
+//! | … `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1 snapshot.1=5@1` | the contents of a node's disk at the start. Without `.1`, they are the same for all nodes |
+//! | … `slow.1=on` | the node writes and applies entries only on command |
+//! | … `pre-vote=off check-quorum=off lease-reads=on election=10 heartbeat=1 priority.1=5 forward=off write-stall=50 snapshot-ticks=600` | the configuration of all nodes, or of one node. The limits are `max-message max-entry max-inflight max-inflight-bytes max-uncommitted max-committed memory` |
+//! | … `trace=on` | also prints ignored messages |
+//! | `campaign 1`, `step-down 1`, `forget-leader 2`, `transfer 1 2` | elections and transfers of leadership |
+//! | `propose 1 a b`, `read 2`, `lease-read 1`, `expire-lease 1` | proposals and reads of clients |
+//! | `conf-change 1 add-voter="4 5" add-learner=6 remove=1 transition=explicit`, `conf-change 1 leave` | changes of the membership; `transition` is `auto`, `implicit` or `explicit` |
+//! | `tick 1 10`, `tick all` | lets time pass on one node, or on all. Messages are not delivered |
+//! | `run 20` | lets 20 ticks pass on all nodes, and delivers all messages in between |
+//! | `deliver`, `deliver 2 3 from=1 type=Heartbeat count=1` | delivers the messages that are in the network now, or some of them |
+//! | `stabilize`, `stabilize 1 2` | delivers, writes and applies until nothing happens any more, on all nodes or between these |
+//! | `drop …`, `duplicate …` | loses or duplicates messages; the arguments are those of `deliver` |
+//! | `partition "1 2" 3`, `heal` | cuts the network between the groups, or repairs it. All nodes that are not named form another group |
+//! | `network` | prints the messages in the network |
+//! | `slow 1`, `slow 1 off` | changes from now on whether the node is `slow` |
+//! | `ready 1`, `write 1`, `apply 1` | a slow node takes a Ready and sends the messages that need not wait; completes its oldest write; applies the next entries |
+//! | `crash 1`, `restart 1`, `restart 1 applied=5`, `wipe 1` | the node crashes and keeps only its disk; starts again with an empty state machine, or with one that has applied 5 entries; loses its disk too |
+//! | `compact 1 5 keep=2` | takes a snapshot up to entry 5, and compacts the log, except for the last two entries before it |
+//! | `report-unreachable 1 2`, `report-snapshot 1 2 arrived`, `… arriving`, `… lost` | reports of the transport |
+//! | `status 1`, `log 1`, `machine 1` | prints the status of a node, the log on its disk, or its state machine; also for `all` |
+//! | `membership nodes=3`, `change add-voter=4` | computes without nodes how a change affects a membership |
+//! | `committed "1 2 3" outgoing="4" idx="5 6 _ 7"`, `vote "1 2 3" votes="y n _"` | computes which index is committed, and the result of an election |
 
 use std::error::Error;
 
@@ -81,15 +110,9 @@ impl Script {
                 let nodes = if named.is_empty() { cluster.nodes("all")? } else { named };
                 cluster.stabilize(&nodes)?;
             }
-            "partition" => {
-                let groups = arguments.rest()?;
-                cluster.network.partition(groups, &cluster.journal);
-            }
-            "heal" => cluster.network.partition(Vec::new(), &cluster.journal),
-            "network" => {
-                let lines: Vec<_> = cluster.network.under_way().map(ToString::to_string).collect();
-                lines.into_iter().for_each(|line| cluster.journal.write(line));
-            }
+            "partition" => cluster.network.partition(arguments.rest()?),
+            "heal" => cluster.network.partition(Vec::new()),
+            "network" => cluster.network.show(),
             _ => return Ok(false),
         }
         Ok(true)
@@ -126,7 +149,7 @@ impl Script {
                 }
                 "ready" => say_if_idle(cluster.take_ready(id)?)?,
                 "write" => say_if_idle(cluster.write(id)?)?,
-                "apply" => say_if_idle(cluster.apply(id)?)?,
+                "apply" => say_if_idle(cluster.server(id)?.finish_apply()?)?,
                 "compact" => {
                     let index = arguments.require("up to which entry")?;
                     cluster.server(id)?.compact(index, arguments.option("keep")?.unwrap_or(0))?;
@@ -138,8 +161,7 @@ impl Script {
                         "log" => format!("has on disk: {}", show::disk(server)?),
                         _ => format!("has applied: {}", server.commands().join(" ")),
                     };
-                    let line = format!("{id}@{} {line}", server.term());
-                    cluster.journal.write(line);
+                    server.tell(line);
                 }
             }
         }

@@ -7,21 +7,21 @@ use crate::{
     output::Journal,
 };
 
+/// The network of the harness, and a line in the journal for each message that is sent or lost.
 #[derive(Default)]
 pub(crate) struct Network {
-    /// In the order in which it was sent.
-    under_way: Vec<Envelope>,
-    /// Whoever stands in none of them is in one with all others of whom that is true.
-    partitions: Vec<Vec<NodeId>>,
+    links: harness::Network,
+    /// The groups of a partition. All nodes that are in none of them form another group.
+    groups: Vec<Vec<NodeId>>,
+    journal: Journal,
 }
 
 /// Which messages a command is about.
-#[derive(Default)]
 pub(crate) struct Selection {
     to: Vec<NodeId>,
     from: Option<NodeId>,
     kind: Option<String>,
-    count: Option<usize>,
+    count: usize,
 }
 
 impl Selection {
@@ -30,7 +30,7 @@ impl Selection {
         Ok(Self {
             from: arguments.option("from")?,
             kind: arguments.option("type")?,
-            count: arguments.option("count")?,
+            count: arguments.option("count")?.unwrap_or(usize::MAX),
             to: arguments.rest()?,
         })
     }
@@ -44,65 +44,59 @@ impl Selection {
 }
 
 impl Network {
-    pub(crate) fn send(&mut self, envelope: Envelope, journal: &Journal) {
-        if self.group(envelope.from) == self.group(envelope.to) {
-            journal.write(envelope.to_string());
-            self.under_way.push(envelope);
-        } else {
-            lose(&envelope, journal);
+    pub(crate) fn new(journal: Journal) -> Self {
+        Self { journal, ..Self::default() }
+    }
+
+    pub(crate) fn send(&mut self, messages: Vec<Envelope>) {
+        for envelope in messages {
+            if is_cut(&self.groups, &envelope) {
+                self.lose(&envelope);
+            } else {
+                self.journal.write(envelope.to_string());
+                self.links.send([envelope]);
+            }
         }
     }
 
-    fn group(&self, node: NodeId) -> Option<usize> {
-        self.partitions.iter().position(|group| group.contains(&node))
+    /// `n1@3 ↛ n2 …`: sent, and never to arrive.
+    pub(crate) fn lose(&self, envelope: &Envelope) {
+        self.journal.write(envelope.to_string().replacen('→', "↛", 1));
     }
 
     /// Nothing passes between the groups any more; what was on its way between them is lost.
-    pub(crate) fn partition(&mut self, partitions: Vec<Vec<NodeId>>, journal: &Journal) {
-        self.partitions = partitions;
-        for envelope in std::mem::take(&mut self.under_way) {
-            if self.group(envelope.from) == self.group(envelope.to) {
-                self.under_way.push(envelope);
-            } else {
-                lose(&envelope, journal);
-            }
-        }
+    pub(crate) fn partition(&mut self, groups: Vec<Vec<NodeId>>) {
+        self.links.take(|envelope| is_cut(&groups, envelope)).iter().for_each(|lost| self.lose(lost));
+        self.groups = groups;
     }
 
-    /// Takes out what is in progress now and selected.
+    /// Removes the selected messages from the network.
     pub(crate) fn take(&mut self, selection: &Selection) -> Vec<Envelope> {
-        let most = selection.count.unwrap_or(usize::MAX);
-        let mut taken = Vec::new();
-        for envelope in std::mem::take(&mut self.under_way) {
-            if taken.len() < most && selection.selects(&envelope) {
-                taken.push(envelope);
-            } else {
-                self.under_way.push(envelope);
-            }
-        }
-        taken
+        let mut turns = 0..selection.count;
+        self.links.take(|envelope| selection.selects(envelope) && turns.next().is_some())
     }
 
     /// The first message between these nodes.
     pub(crate) fn take_first_among(&mut self, nodes: &[NodeId]) -> Option<Envelope> {
         let is_among = |envelope: &Envelope| nodes.contains(&envelope.from) && nodes.contains(&envelope.to);
-        let position = self.under_way.iter().position(is_among)?;
-        Some(self.under_way.remove(position))
+        let position = self.links.in_flight.iter().position(is_among)?;
+        self.links.in_flight.remove(position)
     }
 
     /// The network doubles what is selected: the copies come last.
     pub(crate) fn duplicate(&mut self, selection: &Selection) {
-        let originals = self.under_way.iter().filter(|envelope| selection.selects(envelope));
-        let copies: Vec<_> = originals.take(selection.count.unwrap_or(usize::MAX)).cloned().collect();
-        self.under_way.extend(copies);
+        let originals = self.links.in_flight.iter().filter(|envelope| selection.selects(envelope));
+        let copies: Vec<_> = originals.take(selection.count).cloned().collect();
+        self.links.send(copies);
     }
 
-    pub(crate) fn under_way(&self) -> impl Iterator<Item = &Envelope> {
-        self.under_way.iter()
+    /// Writes the messages on the network into the journal.
+    pub(crate) fn show(&self) {
+        self.links.in_flight.iter().for_each(|envelope| self.journal.write(envelope.to_string()));
     }
 }
 
-/// `n1@3 ↛ n2 …`: sent, and never to arrive.
-pub(crate) fn lose(envelope: &Envelope, journal: &Journal) {
-    journal.write(envelope.to_string().replacen('→', "↛", 1));
+fn is_cut(groups: &[Vec<NodeId>], envelope: &Envelope) -> bool {
+    let group = |node| groups.iter().position(|group| group.contains(&node));
+    group(envelope.from) != group(envelope.to)
 }

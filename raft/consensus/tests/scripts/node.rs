@@ -1,4 +1,7 @@
 //! One node with its disk and its state machine, and how it executes a Ready.
+//!
+//! This is not a `harness::Node`, because scripts print every step within a Ready, and need a state machine that keeps
+//! its commands in snapshots and can go back to an earlier entry.
 
 use std::collections::VecDeque;
 
@@ -18,7 +21,8 @@ use crate::{
 pub(crate) struct Server {
     pub(crate) config: Config,
     pub(crate) storage: MemStorage,
-    pub(crate) decisions: Decisions,
+    decisions: Decisions,
+    journal: Journal,
     /// What a new disk holds.
     initial_members: Membership,
     raw: Option<RawNode>,
@@ -45,12 +49,14 @@ impl Server {
         storage: MemStorage,
         initial_members: Membership,
         decisions: Decisions,
+        journal: Journal,
     ) -> Self {
         Self {
             initial_members,
             config,
             storage,
             decisions,
+            journal,
             raw: None,
             is_slow: false,
             writes: VecDeque::new(),
@@ -66,7 +72,7 @@ impl Server {
     }
 
     /// Starts with what is on the disk; with `applied`, its state machine remembers that much.
-    pub(crate) fn start(&mut self, applied: Option<LogIndex>, journal: &Journal) -> Result<(), Refusal> {
+    pub(crate) fn start(&mut self, applied: Option<LogIndex>) -> Result<(), Refusal> {
         self.lives += 1;
         self.config.seed = self.config.id.0 + 1000 * (self.lives - 1);
         self.config.applied = applied.unwrap_or_default();
@@ -75,7 +81,7 @@ impl Server {
         let since = self.config.applied.max(self.storage.initial_state()?.snapshot_index);
         self.machine.memberships.push((since, raw.membership().clone()));
         self.raw = Some(raw);
-        self.tell_decisions(journal);
+        self.tell_decisions();
         Ok(())
     }
 
@@ -105,92 +111,88 @@ impl Server {
     }
 
     /// Calls the node, and tells what it has decided.
-    pub(crate) fn call<T>(
-        &mut self,
-        journal: &Journal,
-        call: impl FnOnce(&mut RawNode) -> T,
-    ) -> Result<T, Refusal> {
+    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut RawNode) -> T) -> Result<T, Refusal> {
         let raw = self.raw.as_mut().ok_or_else(|| format!("{} is down", self.config.id))?;
         let result = call(raw);
-        self.tell_decisions(journal);
+        self.tell_decisions();
         Ok(result)
     }
 
-    fn tell_decisions(&self, journal: &Journal) {
-        self.decisions.tell(self.id(), self.term(), journal);
+    fn tell_decisions(&self) {
+        self.decisions.tell(self.id(), self.term(), &self.journal);
     }
 
     /// A line that begins with the node and its term.
-    pub(crate) fn tell(&self, line: impl std::fmt::Display, journal: &Journal) {
-        journal.write(format!("{}@{} {line}", self.id(), self.term()));
+    pub(crate) fn tell(&self, line: impl std::fmt::Display) {
+        self.journal.write(format!("{}@{} {line}", self.id(), self.term()));
     }
 
     /// Executes whatever it wants done, unless it is slow. Returns what it sends.
-    pub(crate) fn settle(&mut self, journal: &Journal) -> Result<Vec<Envelope>, Refusal> {
+    pub(crate) fn settle(&mut self) -> Result<Vec<Envelope>, Refusal> {
         let mut sent = Vec::new();
         while !self.is_slow && self.raw.as_ref().is_some_and(RawNode::has_ready) {
-            let mut ready = self.call(journal, RawNode::ready)??;
-            self.note_changes(&ready, journal);
+            let mut ready = self.call(RawNode::ready)??;
+            self.note_changes(&ready);
             sent.append(&mut ready.messages);
             self.storage.write(&ready)?;
-            self.apply(ready.restore.take().as_deref(), &ready.committed_entries, journal);
-            self.tell_answers(&ready, journal);
-            self.call(journal, |raw| raw.advance(ready))?;
-            self.call(journal, |raw| sent.extend(raw.persisted_messages()))?;
+            self.apply(ready.restore.take().as_deref(), &ready.committed_entries);
+            self.tell_answers(&ready);
+            self.call(|raw| raw.advance(ready))?;
+            self.call(|raw| sent.extend(raw.persisted_messages()))?;
         }
         Ok(sent)
     }
 
     /// Takes a Ready, sends what may leave at once, and leaves the rest to `write` and `apply`.
-    pub(crate) fn take_ready(&mut self, journal: &Journal) -> Result<Option<Vec<Envelope>>, Refusal> {
+    pub(crate) fn take_ready(&mut self) -> Result<Option<Vec<Envelope>>, Refusal> {
         if !self.raw()?.has_ready() {
             return Ok(None);
         }
-        let mut ready = self.call(journal, RawNode::ready)??;
-        self.tell(show::ready(&ready), journal);
-        self.note_changes(&ready, journal);
-        self.tell_answers(&ready, journal);
+        let mut ready = self.call(RawNode::ready)??;
+        self.tell(show::ready(&ready));
+        self.note_changes(&ready);
+        self.tell_answers(&ready);
         let sent = std::mem::take(&mut ready.messages);
         let committed = std::mem::take(&mut ready.committed_entries);
         if ready.restore.is_some() || !committed.is_empty() {
             self.applies.push_back(Apply { snapshot: ready.restore.take(), committed });
         }
-        self.call(journal, |raw| raw.advance_append_async(&ready))?;
+        self.call(|raw| raw.advance_append_async(&ready))?;
         self.writes.push_back(ready);
         Ok(Some(sent))
     }
 
     /// The oldest write is done.
-    pub(crate) fn finish_write(&mut self, journal: &Journal) -> Result<Option<Vec<Envelope>>, Refusal> {
+    pub(crate) fn finish_write(&mut self) -> Result<Option<Vec<Envelope>>, Refusal> {
         let Some(ready) = self.writes.pop_front() else { return Ok(None) };
         self.storage.write(&ready)?;
-        self.tell(format_args!("the write of Ready {} is durable", ready.number), journal);
-        self.call(journal, |raw| raw.on_persist_ready(ready.number))?;
-        self.call(journal, |raw| Some(raw.persisted_messages().collect()))
+        self.tell(format_args!("the write of Ready {} is durable", ready.number));
+        self.call(|raw| raw.on_persist_ready(ready.number))?;
+        self.call(|raw| Some(raw.persisted_messages().collect()))
     }
 
     /// The state machine does the next that is waiting for it. Whether there was anything.
-    pub(crate) fn finish_apply(&mut self, journal: &Journal) -> Result<bool, Refusal> {
+    pub(crate) fn finish_apply(&mut self) -> Result<bool, Refusal> {
         let Some(apply) = self.applies.pop_front() else { return Ok(false) };
-        self.apply(apply.snapshot.as_deref(), &apply.committed, journal);
+        self.apply(apply.snapshot.as_deref(), &apply.committed);
         let last = apply.committed.last().and_then(Entries::last_id);
         let last = last.max(apply.snapshot.map(|snapshot| snapshot.last));
         if let Some(last) = last {
-            self.call(journal, |raw| raw.advance_apply_to(last.index))?;
+            self.call(|raw| raw.advance_apply_to(last.index))?;
         }
         Ok(true)
     }
 
-    fn apply(&mut self, snapshot: Option<&Snapshot>, committed: &[Entries], journal: &Journal) {
+    fn apply(&mut self, snapshot: Option<&Snapshot>, committed: &[Entries]) {
         if let Some(snapshot) = snapshot {
             self.machine.restore(snapshot);
             let membership = &snapshot.membership;
-            self.tell(format_args!("restores snapshot {} ({membership})", snapshot.last), journal);
+            self.tell(format_args!("restores snapshot {} ({membership})", snapshot.last));
         }
         let entries: Vec<_> = committed.iter().flat_map(|run| run.iter()).collect();
         if !entries.is_empty() {
             let shown: Vec<_> = entries.iter().map(|entry| show::entry(entry)).collect();
-            self.tell(format_args!("applies {}", shown.join(", ")), journal);
+            self.tell(format_args!("applies {}", shown.join(", ")));
         }
         for entry in entries.into_iter().filter(|entry| entry.kind() == EntryKind::Normal) {
             self.machine.commands.push((entry.id.index, String::from_utf8_lossy(entry.data()).into_owned()));
@@ -198,7 +200,7 @@ impl Server {
     }
 
     /// Keeps the memberships for later snapshots.
-    fn note_changes(&mut self, ready: &Ready, journal: &Journal) {
+    fn note_changes(&mut self, ready: &Ready) {
         let restored =
             ready.restore.iter().map(|snapshot| (snapshot.last.index, snapshot.membership.clone()));
         self.machine.memberships.extend(restored);
@@ -206,32 +208,30 @@ impl Server {
             let change = membership::show_change(&applied.change);
             match &applied.result {
                 Ok(membership) => self.machine.memberships.push((applied.id.index, membership.clone())),
-                Err(error) => self.tell(format_args!("{error} -> leave out {change}"), journal),
+                Err(error) => self.tell(format_args!("{error} -> leave out {change}")),
             }
         }
     }
 
-    fn tell_answers(&mut self, ready: &Ready, journal: &Journal) {
+    fn tell_answers(&mut self, ready: &Ready) {
         for forward in &ready.forwards {
             let ticket = self.ticket("forward", &forward.id);
             match forward.outcome {
-                ForwardOutcome::Appended(id) => self.tell(format_args!("{ticket} -> {id}"), journal),
-                ForwardOutcome::Refused => self.tell(format_args!("{ticket} -> refused"), journal),
-                ForwardOutcome::StorageFull => {
-                    self.tell(format_args!("{ticket} -> refused, disk full"), journal);
-                }
-                ForwardOutcome::Unknown => self.tell(format_args!("{ticket} -> unknown"), journal),
+                ForwardOutcome::Appended(id) => self.tell(format_args!("{ticket} -> {id}")),
+                ForwardOutcome::Refused => self.tell(format_args!("{ticket} -> refused")),
+                ForwardOutcome::StorageFull => self.tell(format_args!("{ticket} -> refused, disk full")),
+                ForwardOutcome::Unknown => self.tell(format_args!("{ticket} -> unknown")),
             }
         }
         for read in &ready.reads {
             let ticket = self.ticket("read", &read.id);
             match read.outcome {
-                ReadOutcome::At(index) => self.tell(format_args!("{ticket} -> sees entry {index}"), journal),
-                ReadOutcome::Lost => self.tell(format_args!("{ticket} -> lost"), journal),
+                ReadOutcome::At(index) => self.tell(format_args!("{ticket} -> sees entry {index}")),
+                ReadOutcome::Lost => self.tell(format_args!("{ticket} -> lost")),
             }
         }
         for transfer in &ready.transfers {
-            self.tell(format_args!("transfer to {} -> {}", transfer.to, transfer.outcome), journal);
+            self.tell(format_args!("transfer to {} -> {}", transfer.to, transfer.outcome));
         }
     }
 

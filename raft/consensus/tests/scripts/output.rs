@@ -3,16 +3,17 @@
 use std::{
     cell::RefCell,
     fmt::{self, Write},
+    rc::Rc,
     sync::{Arc, Mutex},
 };
 
 use quorate_consensus::{NodeId, Term};
 use slog::{Drain, KV, Key, Level, Logger, OwnedKVList, Record, Serializer, o};
 
-/// The lines since they were last taken.
-#[derive(Default)]
+/// The lines since they were last taken. Clones share their lines.
+#[derive(Clone, Default)]
 pub(crate) struct Journal {
-    lines: RefCell<Vec<String>>,
+    lines: Rc<RefCell<Vec<String>>>,
 }
 
 impl Journal {

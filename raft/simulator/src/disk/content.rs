@@ -105,7 +105,7 @@ impl Content {
     pub(super) fn fail_sync(&mut self, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(Unsynced::Random, random);
         if random.random() {
-            self.cached = self.durable.clone();
+            self.drop_cache();
         }
         losses
     }
@@ -121,7 +121,12 @@ impl Content {
     /// Simulates a power failure and a restart.
     pub(super) fn crash(&mut self, unsynced: Unsynced, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(unsynced, random);
-        // Damage is back where the write that has replaced it is lost.
+        self.drop_cache();
+        losses
+    }
+
+    /// Lets programs see what is on the disk. Damage is back where the write that has replaced it is lost.
+    fn drop_cache(&mut self) {
         let sector = |pages: &Pages, at: u64| {
             let mut bytes = [0; SECTOR_BYTES];
             pages.read(&mut bytes, at - at % SECTOR_BYTES as u64);
@@ -131,7 +136,6 @@ impl Content {
         self.originals
             .extend(overwritten.filter(|(at, _)| sector(&self.cached, *at) != sector(&self.durable, *at)));
         self.cached = self.durable.clone();
-        losses
     }
 
     /// Decides which version of each page is on the disk, and which size.

@@ -280,6 +280,22 @@ fn a_bad_block_fails_until_it_is_written_as_a_whole() {
 }
 
 #[test]
+fn damage_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
+    let is_lost = |seed: &u64| {
+        let disk = disk(*seed);
+        let file = durable(&disk, &[1; PAGE_BYTES]);
+        disk.zero_page(Path::new(LOG), 0).unwrap();
+        file.write_all_at(&[2; PAGE_BYTES], 0).unwrap();
+        disk.fail_next(Operation::SyncData, Fault::Io);
+        assert!(file.sync_data().is_err());
+        let is_lost = contents(&disk).contains(&0);
+        assert_eq!(!disk.damaged_files().is_empty(), is_lost, "seed {seed}");
+        is_lost
+    };
+    assert!((0..20).filter(is_lost).count() > 0);
+}
+
+#[test]
 fn cut_file_grows_again_with_zeros() {
     let disk = disk(1);
     let file = durable(&disk, &[1; 10]);

@@ -1,6 +1,5 @@
 //! Tests servers with a low limit for open files, while others open as many connections as they can. The cluster must
 //! keep working.
-#![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 use std::{
     collections::VecDeque,

@@ -1,6 +1,10 @@
 //! What the tests share. Except for [`simulation`], all of it works both in simulated and in real time.
 
+pub(crate) mod endpoints;
+pub(crate) mod files;
 pub(crate) mod log;
+pub(crate) mod nodes;
+pub(crate) mod repeated;
 pub(crate) mod servers;
 pub(crate) mod simulation;
 pub(crate) mod wait;

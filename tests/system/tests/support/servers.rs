@@ -10,8 +10,9 @@ use quorate::{
     Client, Server, ServerBuilder, admin::Admin, consensus::StateRole, server::ServerError,
     transport::tcp::Secret, typed::State,
 };
+use quorate_simulator::os::{Machine, Process, Task};
 
-use super::{MILLISECOND, Words, directory, eventually, log, spawn, timeout};
+use super::{MILLISECOND, ON_MACHINES, Words, directory, eventually, log, machine, spawn, timeout};
 
 pub(crate) fn secret() -> Secret {
     Secret::from_bytes("0123456789abcdef").unwrap()
@@ -53,6 +54,53 @@ pub(crate) fn cluster<const N: usize>(addresses: &[String; N]) -> [Server<Words>
     start(addresses.each_ref().map(|address| server(address).cluster(addresses))).map(Result::unwrap)
 }
 
+/// A server in a process of its own. It runs until it stops or the process is killed, even if this is dropped.
+pub(crate) struct ServerProcess<S = Words> {
+    pub(crate) process: Process,
+    server: Server<S>,
+}
+
+impl<S: State> ServerProcess<S> {
+    /// Runs `action` in the process of the server, and waits for it.
+    pub(crate) fn run<T: Send + 'static>(&self, action: impl FnOnce(&Server<S>) -> T + Send + 'static) -> T {
+        self.spawn(action).join().unwrap()
+    }
+
+    /// Runs `action` in a new thread of the process of the server.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&Server<S>) -> T + Send + 'static,
+    ) -> Task<T> {
+        let server = self.server.clone();
+        self.process.spawn("test", move || action(&server))
+    }
+}
+
+/// Starts a server with an empty state in a new process, on port 7000 of `machine`. The task ends when `start` returns.
+pub(crate) fn start_on_machine<S: State + Default>(
+    machine: &Machine,
+    configure: impl FnOnce(ServerBuilder<S>) -> ServerBuilder<S> + Send + 'static,
+) -> Task<Result<ServerProcess<S>, ServerError>> {
+    let address = format!("{}:7000", machine.host());
+    machine.start_process("server").spawn("start", move || {
+        let server = configure(server(&address)).start(S::default())?.with_timeout(timeout());
+        let (process, running) = (Process::current(), server.clone());
+        process.spawn("main", move || running.wait());
+        Ok(ServerProcess { process, server })
+    })
+}
+
+/// Adds the machines 1, 2 and 3, and starts a cluster at [`ON_MACHINES`].
+pub(crate) fn cluster_on_machines<S: State + Default>(
+    configure: impl Fn(ServerBuilder<S>) -> ServerBuilder<S> + Clone + Send + 'static,
+) -> [ServerProcess<S>; 3] {
+    let start = |number| {
+        let configure = configure.clone();
+        start_on_machine(&machine(number), move |builder| configure(builder.cluster(ON_MACHINES)))
+    };
+    [1, 2, 3].map(start).map(|start| start.join().unwrap().unwrap())
+}
+
 pub(crate) fn client<S: State>(addresses: &[impl AsRef<str>]) -> Client<S> {
     Client::<S>::builder(addresses.iter().map(AsRef::as_ref)).secret(secret()).timeout(timeout()).connect()
 }
@@ -92,4 +140,44 @@ pub(crate) fn real_addresses<const N: usize>() -> [String; N] {
     let mut addresses = listeners.map(|listener| listener.local_addr().unwrap().to_string());
     addresses.sort();
     addresses
+}
+
+/// Like [`cluster`], with any state and changed settings.
+pub(crate) fn cluster_with<S: State + Default, const N: usize>(
+    addresses: &[String; N],
+    change: impl Fn(&mut quorate::server::ServerConfig),
+) -> [Server<S>; N] {
+    start(addresses.each_ref().map(|address| server(address).cluster(addresses).configure(&change)))
+        .map(Result::unwrap)
+}
+
+/// Starts one server with an empty state.
+#[track_caller]
+pub(crate) fn start_one(builder: ServerBuilder<Words>) -> Server<Words> {
+    builder.start(Words::default()).unwrap().with_timeout(timeout())
+}
+
+/// Returns why a server does not start.
+#[track_caller]
+pub(crate) fn start_error(builder: ServerBuilder<Words>) -> String {
+    builder.start(Words::default()).unwrap_err().to_string()
+}
+
+/// Waits until an operation fails, and returns why.
+#[track_caller]
+pub(crate) fn refusal(mut operation: quorate::admin::Operation) -> String {
+    operation.wait(timeout()).unwrap_err().to_string()
+}
+
+/// The directory of [`lone_server`].
+pub(crate) const LONE_DIRECTORY: &str = "/data/lone";
+
+/// Returns the builder of a simulated server that does not listen.
+pub(crate) fn lone_server<S: State>() -> ServerBuilder<S> {
+    lone_server_in(Path::new(LONE_DIRECTORY))
+}
+
+/// Returns the builder of a server that does not listen, with any directory.
+pub(crate) fn lone_server_in<S: State>(directory: &Path) -> ServerBuilder<S> {
+    Server::open(directory).logger(log::to_trace()).configure(|config| config.disk.segment_bytes = 64 << 10)
 }

@@ -91,3 +91,16 @@ pub(crate) const ON_MACHINES: [&str; 3] = ["10.0.0.1:7000", "10.0.0.2:7000", "10
 pub(crate) fn machine(number: u8) -> Machine {
     os().add_machine(&format!("m{number}"), [10, 0, 0, number].into())
 }
+
+/// Like [`simulate`], for a test that provokes panics in its own process.
+#[track_caller]
+pub(crate) fn simulate_with_panics(test: impl Fn()) {
+    simulate(|| {
+        Process::current().allow_panics();
+        // If the test itself panics, the simulation fails, but does not keep the message.
+        if let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&test)) {
+            println!("{}", quorate::internals::panic_message(&*payload));
+            std::panic::resume_unwind(payload);
+        }
+    });
+}

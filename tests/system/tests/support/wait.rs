@@ -84,3 +84,30 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
         assert!(start.elapsed() < timeout(), "the future has not finished");
     }
 }
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &(impl ToString + ?Sized), part: &str) {
+    let text = text.to_string();
+    assert!(text.contains(part), "{part:?} is not in: {text}");
+}
+
+#[track_caller]
+pub(crate) fn assert_between(time: Duration, min: Duration, max: Duration) {
+    assert!((min..=max).contains(&time), "{time:?} is not between {min:?} and {max:?}");
+}
+
+/// Runs `action`, and checks how long it takes.
+#[track_caller]
+pub(crate) fn takes<T>(time: std::ops::Range<Duration>, action: impl FnOnce() -> T) -> T {
+    let (start, result) = (Instant::now(), action());
+    assert_between(start.elapsed(), time.start, time.end);
+    result
+}
+
+/// Waits until `is_so` returns true, and checks how long that takes.
+#[track_caller]
+pub(crate) fn becomes_true(after: std::ops::Range<Duration>, what: &str, mut is_so: impl FnMut() -> bool) {
+    let start = Instant::now();
+    within(after.end + TIMEOUT, what, || is_so().then_some(()));
+    assert_between(start.elapsed(), after.start, after.end);
+}

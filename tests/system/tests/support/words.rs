@@ -96,3 +96,9 @@ impl Drop for Hold {
         HELD.with(|held| held.lock().remove(&self.0));
     }
 }
+
+/// Like [`start_on`], for a group that has its replicas on these servers.
+pub(crate) fn place_on(server: &Server<Words>, name: &str, replicas: &[impl AsRef<str>]) -> Group<Words> {
+    let builder = server.group(name).on(replicas.iter().map(AsRef::as_ref)).timeout(timeout());
+    builder.start(Words::default()).unwrap().with_timeout(timeout())
+}

@@ -63,7 +63,7 @@ fn figure_8_only_an_entry_of_the_own_term_is_committed_by_counting() {
 }
 
 #[test]
-fn a_joint_configuration_needs_both_majorities_and_is_left_by_a_change_without_steps() {
+fn a_joint_configuration_needs_both_majorities_and_can_be_left() {
     let config = Membership::of_voters([1, 2, 3].map(NodeId));
     let steps = [ChangeStep::AddVoter(NodeId(4)), ChangeStep::AddLearner(NodeId(1))];
     let joint = changed(&config, &ConfChange::of(steps, Transition::Auto));

@@ -226,7 +226,7 @@ impl Link {
     fn serve(&mut self, shared: &Arc<Shared>, buffer: &mut [u8], now: Deadline) -> Result<(), ReceiveError> {
         let is_due = self.wake_at(now) <= now;
         if is_due {
-            self.is_ready = self.receive(shared, buffer, now)?;
+            self.is_ready = self.receive(shared, buffer)?;
         }
         if self.silent_at <= now {
             return Err(io::Error::new(ErrorKind::TimedOut, "nothing arrives").into());
@@ -245,12 +245,7 @@ impl Link {
     }
 
     /// Reads, and handles the frames that are complete. Returns whether there may be more.
-    fn receive(
-        &mut self,
-        shared: &Arc<Shared>,
-        buffer: &mut [u8],
-        now: Deadline,
-    ) -> Result<bool, ReceiveError> {
+    fn receive(&mut self, shared: &Arc<Shared>, buffer: &mut [u8]) -> Result<bool, ReceiveError> {
         let is_incoming = matches!(self.direction, Direction::Incoming { .. });
         let max_bytes = if is_incoming { shared.options.max_message_bytes } else { PONG_BYTES };
         let mut reads = 0;
@@ -274,7 +269,7 @@ impl Link {
         if let Direction::Incoming { writing, .. } = &mut self.direction {
             // On a slow link, pings wait behind a large message. The caller would close the connection, and such a message would
             // never arrive. So it gets an empty pong if bytes arrive for a while without a ping among them.
-            if writing.try_flush()? && reads > 0 && self.ping_at <= now {
+            if writing.try_flush()? && reads > 0 && self.ping_at.has_passed() {
                 self.ping_at = Deadline::after(self.ping_interval);
                 pong(writing, &[])?;
             }

@@ -8,7 +8,7 @@ use crate::{
     servers::{Step, clients::Caller, cluster::ServerCluster, history::LOG_TIME, require, shared::ProbeKind},
 };
 
-/// The guide says: "The servers tell connected clients the new addresses within a quarter of a second."
+/// The servers tell connected clients the new addresses within a quarter of a second.
 const ANNOUNCEMENT: Duration = Duration::from_millis(500);
 
 /// How long the power or the network fails.

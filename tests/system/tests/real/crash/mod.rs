@@ -1,10 +1,4 @@
 //! Runs short crash tests, and some with faulty servers, which the test must find.
-#![expect(
-    clippy::panic,
-    clippy::unwrap_used,
-    clippy::print_stdout,
-    reason = "a test should fail at once if an assumption is wrong, and show it"
-)]
 
 mod damage;
 

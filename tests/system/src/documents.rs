@@ -1,0 +1,28 @@
+//! Compiles and runs the code in the README and in the guide.
+
+#[doc = include_str!("../../../README.md")]
+struct Readme;
+
+#[doc = include_str!("../../../docs/guide/clients.md")]
+struct Clients;
+
+#[doc = include_str!("../../../docs/guide/getting_started.md")]
+struct GettingStarted;
+
+#[doc = include_str!("../../../docs/guide/groups.md")]
+struct Groups;
+
+#[doc = include_str!("../../../docs/guide/membership.md")]
+struct Membership;
+
+#[doc = include_str!("../../../docs/guide/operations.md")]
+struct Operations;
+
+#[doc = include_str!("../../../docs/guide/raw_node.md")]
+struct RawNode;
+
+#[doc = include_str!("../../../docs/guide/testing.md")]
+struct Testing;
+
+#[doc = include_str!("../../../docs/guide/upgrades.md")]
+struct Upgrades;

@@ -1,0 +1,161 @@
+//! The page that shows a cluster: who may read it, and that nobody can hold it up.
+
+mod browser;
+mod rendering;
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    time::Duration,
+};
+
+use quorate::Server;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::*;
+
+/// Three servers that found a cluster. The first one shows the page, at the address that comes with them.
+fn cluster_with_page(data: &Path) -> ([Server<Words>; 3], SocketAddr) {
+    let addresses = real_addresses::<3>();
+    let [first, second, third] =
+        addresses.each_ref().map(|address| server_in(&data.join(address), address).cluster(&addresses));
+    let servers = start([first.dashboard("127.0.0.1:0"), second, third]).map(Result::unwrap);
+    let page = servers[0].dashboard_address().unwrap();
+    (servers, page)
+}
+
+/// A server by itself, which shows the page at `address`.
+fn server_with_page(address: &str) -> (TempDir, Server<Words>, SocketAddr) {
+    let data = tempfile::tempdir().unwrap();
+    let server = lone_server_in(data.path()).dashboard(address).start(Words::default()).unwrap();
+    let page = server.dashboard_address().unwrap();
+    (data, server, page)
+}
+
+/// Sends this, and returns all that is answered.
+fn say(page: SocketAddr, request: &str) -> String {
+    let mut stream = TcpStream::connect(page).unwrap();
+    stream.set_read_timeout(Some(REAL_TIMEOUT)).unwrap();
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+fn get(page: SocketAddr, path: &str) -> String {
+    say(page, &format!("GET {path} HTTP/1.1\r\nHost: {page}\r\n\r\n"))
+}
+
+fn view(page: SocketAddr) -> Value {
+    let answer = get(page, "/view.json");
+    serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+#[test]
+fn page_shows_all_servers_also_when_one_is_down() {
+    let data = tempfile::tempdir().unwrap();
+    let (servers, page) = cluster_with_page(data.path());
+    servers[0].call(add("a")).unwrap();
+    let answering = |view: &Value| ["1", "2", "3"].map(|id| view["servers"][id].is_object());
+    wait_until("all servers have answered", || answering(&view(page)) == [true; 3]);
+    let has_event = |kind| view(page)["events"].as_array().unwrap().iter().any(|it| it[0]["kind"] == kind);
+    wait_until("the events are there", || ["start", "membership", "election"].into_iter().all(has_event));
+    assert_eq!(get(page, "/status.json").matches("\"library_version\"").count(), 3);
+    assert!(get(page, "/metrics").contains("quorate_running{node="));
+
+    servers[2].stop().unwrap();
+    wait_until("the third server is missed", || answering(&view(page)) == [true, true, false]);
+    assert!(view(page)["unreachable"]["3"].is_string());
+}
+
+#[test]
+fn a_follower_that_restarts_is_no_election_and_an_empty_log_is_small() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
+    let builder = |address: &String| {
+        let builder = server_in::<Words>(&data.path().join(address), address).cluster(&addresses);
+        builder.configure(|config| config.disk.segment_bytes = 1 << 20)
+    };
+    let mut servers = Vec::from(start(addresses.each_ref().map(builder)).map(Result::unwrap));
+    servers[0].call(add("a")).unwrap();
+    let follower = (leader(&servers) + 1) % 3;
+    drop(servers.remove(follower));
+    let restarted = builder(&addresses[follower]).start(Words::default()).unwrap();
+    wait_until("it knows the leader", || restarted.server_status().main.leader.is_some());
+    let report = restarted.server_status();
+    let mut told = report.events.iter().filter(|event| event.text.contains("leads term"));
+    assert!(told.all(|event| event.kind == "follow"), "{:?}", report.events);
+    assert!(report.log_bytes < 100_000 && report.allocated_bytes >= 1 << 20, "{report:?}");
+}
+
+#[test]
+fn a_server_without_a_leader_is_live_but_not_ready() {
+    let data = tempfile::tempdir().unwrap();
+    let (servers, page) = cluster_with_page(data.path());
+    let probe = |path: &str| say(page, &format!("GET {path} HTTP/1.1\r\nHost: balancer.example\r\n\r\n"));
+    wait_until("it is ready", || probe("/readyz").starts_with("HTTP/1.1 200 "));
+    servers[1..].iter().for_each(|server| server.stop().unwrap());
+    wait_until("it is not ready", || {
+        let answer = probe("/readyz");
+        answer.starts_with("HTTP/1.1 503 ") && answer.contains("no_leader")
+    });
+    wait_until("it is live", || probe("/livez").starts_with("HTTP/1.1 200 "));
+    std::fs::remove_dir_all(data.path()).unwrap();
+    wait_until("it is not live", || probe("/livez").ends_with("stopped\n"));
+}
+
+#[test]
+fn dns_rebinding_is_refused() {
+    let (_data, _server, page) = server_with_page("127.0.0.1:0");
+    let status = |host: &str| {
+        let answer = say(page, &format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\n\r\n"));
+        answer.split(' ').nth(1).unwrap().to_owned()
+    };
+    for host in ["127.0.0.1", "10.1.2.3:8080", "[::1]", "[::1]:8080", "localhost", "LOCALHOST:80"] {
+        assert_eq!(status(host), "200", "{host}");
+    }
+    for host in ["", "evil.example", "evil.example:8080", "127.0.0.1.evil.example", "localhost.evil.example"]
+    {
+        assert_eq!(status(host), "421", "{host:?}");
+    }
+}
+
+#[test]
+fn nothing_can_be_changed() {
+    let (_data, _server, page) = server_with_page("127.0.0.1:0");
+    for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
+        let answer = say(page, &format!("{method} /status.json HTTP/1.1\r\nHost: {page}\r\n\r\n"));
+        assert!(answer.starts_with("HTTP/1.1 405 "), "{answer}");
+    }
+    assert!(get(page, "/../etc/passwd").starts_with("HTTP/1.1 404 "));
+    assert!(get(page, "/").contains("\r\nContent-Security-Policy: default-src 'none'; "));
+}
+
+#[test]
+fn many_slow_connections_block_nobody() {
+    let (_data, server, page) = server_with_page("127.0.0.1:0");
+    // More than the page takes at a time. Each of them would need a minute for its request.
+    let slow: Vec<_> = (0..200)
+        .map(|_| {
+            let mut stream = TcpStream::connect(page).unwrap();
+            // The page may have closed the connection already, to make room for the next.
+            let _sent = stream.write_all(b"GET / HT");
+            stream
+        })
+        .collect();
+    assert!(get(page, "/status.json").starts_with("HTTP/1.1 200 "));
+    server.call(add("a")).unwrap();
+    let is_closed = |mut stream: &TcpStream| {
+        stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        !matches!(stream.read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
+    };
+    wait_until("all of them are sent away", || slow.iter().all(is_closed));
+}
+
+#[test]
+fn public_address_causes_a_warning() {
+    let (_data, server, _) = server_with_page("0.0.0.0:0");
+    let mut events = server.server_status().events.into_iter();
+    assert!(events.any(|event| event.kind == "warning" && event.text.contains("can read the dashboard")));
+}

@@ -1,0 +1,87 @@
+//! How the page looks in a browser, on a phone and on a desktop, dark and light.
+//!
+//! `.ci/browser` runs this test. `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
+
+use std::{env, fs, path::Path};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::json;
+
+use super::{browser::Browser, cluster_with_page};
+use crate::support::*;
+
+/// Finds what a reader could not read: a list of complaints.
+const COMPLAINTS: &str = include_str!("complaints.js");
+
+const SIZES: [(&str, u32, u32); 2] = [("desktop", 1_200, 900), ("phone", 390, 844)];
+
+#[test]
+#[ignore = "needs Chromium: run .ci/browser"]
+fn everything_on_the_page_can_be_read() {
+    let mut browser =
+        Browser::start().expect("there is no Chromium: install it, or name it with QUORATE_CHROMIUM");
+    let data = tempfile::tempdir().unwrap();
+    let (servers, page) = cluster_with_page(data.path());
+    let orders = servers.each_ref().map(|server| server.group("orders").start(Words::default()).unwrap());
+    servers[2].stop().unwrap();
+    browser.call("Page.navigate", json!({ "url": format!("http://{page}/") }));
+
+    let is_drawn = |browser: &mut Browser| {
+        servers[0].call(add("a")).unwrap();
+        let lines = "[...document.querySelectorAll('path.first, path.second')].filter((line) => line.getAttribute('d').includes('L'))";
+        let has_lines = browser.evaluate(&format!("{lines}.length")) == 4;
+        has_lines && browser.evaluate("document.body.innerText.includes('does not answer')") == true
+    };
+    wait_until("both plots have their lines, and the third server is missed", || {
+        sleep(50 * MILLISECOND);
+        is_drawn(&mut browser)
+    });
+    assert_eq!(browser.evaluate("document.getElementById('groups').innerText.includes('orders')"), true);
+    expect_truth(&mut browser);
+
+    for (name, width, height) in SIZES {
+        for scheme in ["light", "dark"] {
+            let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": name == "phone" });
+            browser.call("Emulation.setDeviceMetricsOverride", size);
+            let scheme_feature = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
+            browser.call("Emulation.setEmulatedMedia", scheme_feature);
+            browser.evaluate(
+                "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))",
+            );
+            keep_screenshot(&mut browser, &format!("{name}-{scheme}"));
+            let complaints = browser.evaluate(COMPLAINTS);
+            assert_eq!(complaints, json!([]), "{name}, {scheme}");
+        }
+    }
+    let look_back = "(() => { const plot = document.querySelector('#rates svg'); plot.focus(); \
+                     plot.dispatchEvent(new KeyboardEvent('keydown', { key: 'ArrowLeft' })); \
+                     return document.activeElement === plot && document.querySelector('#rates .moment').textContent !== 'now'; })()";
+    assert_eq!(browser.evaluate(look_back), true, "the keyboard chooses another time");
+    assert!(browser.errors.is_empty(), "{:#?}", browser.errors);
+    drop(orders);
+}
+
+/// Checks the verdict on a cluster without its third server, and that the numbers of the others fit together.
+fn expect_truth(browser: &mut Browser) {
+    wait_until("the page says what the cluster can take", || {
+        sleep(200 * MILLISECOND);
+        let verdict = browser.evaluate("document.getElementById('verdict').innerText").to_string();
+        verdict.contains("can take no more failures") && verdict.contains("no answer from n3")
+    });
+    let rows = "[...document.querySelectorAll('#servers tbody tr')].slice(0, 2).map((row) => \
+                ['Behind', 'Committed', 'Applied', 'Log'].map((label) => row.querySelector(`[data-label=${label}]`).firstChild.data))";
+    let rows: Vec<[String; 4]> = serde_json::from_value(browser.evaluate(rows)).unwrap();
+    let number = |text: &String| text.replace(',', "").parse::<u64>().unwrap();
+    let committed = rows.iter().map(|row| number(&row[1])).max().unwrap();
+    for [behind, _, applied, log] in &rows {
+        assert!(number(behind) + number(applied) == committed && log.ends_with("KiB"), "{rows:?}");
+    }
+}
+
+fn keep_screenshot(browser: &mut Browser, name: &str) {
+    let Some(folder) = env::var_os("QUORATE_SCREENSHOTS") else { return };
+    let picture = browser.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
+    let picture = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
+    fs::create_dir_all(&folder).unwrap();
+    fs::write(Path::new(&folder).join(name).with_extension("png"), picture).unwrap();
+}

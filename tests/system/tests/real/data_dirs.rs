@@ -1,0 +1,72 @@
+//! Data directories on a real file system: their permissions, and what happens if they disappear.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
+
+use quorate::recovery::{Backup, RecoveryPlan};
+
+use crate::support::*;
+
+/// Creates what `mkfs` and `mount` leave: a directory for all users, with a `lost+found` that only root can read.
+fn fresh_volume(path: &Path) {
+    fs::create_dir_all(path.join("lost+found")).unwrap();
+    fs::set_permissions(path.join("lost+found"), fs::Permissions::from_mode(0o000)).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+/// Checks the modes of `path`, and of everything in it.
+fn expect_private(path: &Path) {
+    // A running server may remove a file meanwhile.
+    let Ok(metadata) = fs::metadata(path) else { return };
+    let expected = if metadata.is_dir() { 0o700 } else { 0o600 };
+    assert_eq!(metadata.permissions().mode() & 0o777, expected, "{}", path.display());
+    let entries = fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
+    entries.filter(|path| !path.ends_with("lost+found")).for_each(|path| expect_private(&path));
+}
+
+#[test]
+fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
+    let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
+    let [restored, recovered, file] = ["restored", "recovered", "backup"].map(|name| data.path().join(name));
+    let [first, second] = addresses.each_ref().map(|address| data.path().join(address));
+    let volumes = [&first, &restored, &recovered];
+    volumes.into_iter().for_each(|path| fresh_volume(path));
+    let builder =
+        |address: &String| server_in::<Words>(&data.path().join(address), address).cluster(&addresses);
+    let servers = start(addresses.each_ref().map(builder)).map(Result::unwrap);
+    servers[0].call(add("a")).unwrap();
+    // An earlier attempt has left this behind.
+    fs::write(file.with_extension("unfinished"), "").unwrap();
+    servers[0].admin().backup(&file).wait(REAL_TIMEOUT).unwrap();
+    drop(servers);
+    Backup::open(&file).unwrap().restore(&restored, |_| ()).unwrap();
+    RecoveryPlan::of([&first]).unwrap().execute(&recovered, |_, _| ()).unwrap();
+    for path in [&restored, &recovered] {
+        let server =
+            server_in(path, &addresses[0]).start(Words::default()).unwrap().with_timeout(REAL_TIMEOUT);
+        assert_eq!(server.call(add("a")), Ok(2));
+    }
+    [&first, &second, &restored, &recovered, &file].into_iter().for_each(|path| expect_private(path));
+    volumes.into_iter().for_each(|path| fs::remove_dir(path.join("lost+found")).unwrap());
+}
+
+#[test]
+fn l3_server_whose_directory_is_gone_stops_and_says_why() {
+    let delete: fn(&Path) = |path| fs::remove_dir_all(path).unwrap();
+    let replace: fn(&Path) = |path| {
+        fs::rename(path.join("log"), path.join("old")).unwrap();
+        files::copy(&path.join("old"), &path.join("log"));
+    };
+    let delete_identity: fn(&Path) = |path| fs::remove_file(path.join("identity")).unwrap();
+    for (damage, calls) in [(delete, true), (replace, true), (delete, false), (delete_identity, false)] {
+        let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
+        let path = data.path().join("server");
+        let server = server_in(&path, &address).start(Words::default()).unwrap().with_timeout(REAL_TIMEOUT);
+        server.call(add("a")).unwrap();
+        damage(&path);
+        let server = server.with_timeout(SECOND);
+        assert!(!calls || server.call(add("b")).is_err());
+        let reason = eventually("it stops", || server.stop_reason()).to_string();
+        assert!(reason.contains("was deleted, moved or replaced"), "{reason}");
+        assert!(server.server_status().liveness_failures().any(|it| it.message.contains("was deleted")));
+    }
+}

@@ -1,0 +1,56 @@
+//! What only real threads have: names, and competition for the processor.
+
+use quorate::node::Host;
+
+use crate::support::{nodes::*, *};
+
+#[test]
+fn threads_are_named_after_their_node_and_their_part() {
+    let nodes =
+        Nodes::start_with(1, |nodes| (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1));
+    nodes.apply(N1, "x");
+    wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_made > 0);
+    assert_eq!(nodes.disk(N1).gate.threads(), ["quorate-n1-writer"]);
+    assert_eq!(nodes.journal(N1).gate.threads(), ["quorate-n1-applier"]);
+    assert_eq!(nodes.journal(N1).snapshot_gate.threads(), ["quorate-n1-snapshot"]);
+
+    assert_eq!(Nodes::start(1).disk(N1).gate.threads(), ["quorate-n1-loop"]);
+    let on_host = Nodes::start_with(1, |nodes| (nodes.has_writer, nodes.host) = (true, Host::new(2).ok()));
+    assert_eq!(on_host.disk(N1).gate.threads(), ["quorate-writer"]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn threads_of_a_transport_are_named_after_its_node() {
+    let _endpoint = endpoints::Endpoint::with_defaults(77);
+    wait_until("a thread has the name", || {
+        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+        tasks.flat_map(|task| std::fs::read(task.path().join("comm"))).any(|name| name.starts_with(b"n77-"))
+    });
+}
+
+/// In a simulation, work takes no time, so nothing could delay the heartbeats.
+#[test]
+fn i7_flood_of_commands_causes_no_election() {
+    let nodes = Nodes::start_with(3, |nodes| {
+        (nodes.options.max_pending_requests, nodes.options.tick) = (1_000, 2 * TICK)
+    });
+    let leader = nodes.leader();
+    let before = nodes.status(leader);
+    let flood = |handle: quorate::node::Handle<Journal>| {
+        // This is two election timeouts.
+        let end = before.counters.ticks + 20;
+        spawn(move || {
+            while handle.status().counters.ticks < end {
+                (0..100).for_each(|_| handle.propose("x").on_done(drop));
+            }
+        })
+    };
+    [leader; 2].map(|id| flood(nodes.handle(id))).into_iter().for_each(|join| join());
+    let status = nodes.status(leader);
+    assert!(status.counters.requests_refused > 0, "it was no flood: {status}");
+    assert_eq!(
+        (status.core.leader, status.core.hard_state.term),
+        (Some(leader), before.core.hard_state.term)
+    );
+}

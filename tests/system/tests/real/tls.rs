@@ -1,0 +1,148 @@
+//! Nodes that prove their identity with certificates.
+
+use quorate::{
+    NodeId,
+    transport::tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
+};
+use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+
+use crate::support::{endpoints::*, *};
+
+/// A certificate authority.
+struct Authority {
+    certificate: String,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+impl Authority {
+    fn new() -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let certificate = params.self_signed(&key).unwrap().pem();
+        Self { certificate, issuer: Issuer::new(params, key) }
+    }
+
+    /// A certificate for this name, and its key.
+    fn issue(&self, name: String) -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(vec![name]).unwrap();
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        (certificate.pem(), key.serialize_pem())
+    }
+
+    /// Options of a node that proves itself by a certificate for `node`.
+    fn options(&self, node: u64) -> TcpOptions {
+        let (certificate, key) = self.issue(Tls::name(CLUSTER, NodeId(node)));
+        let tls = Tls::from_pem(self.certificate.as_bytes(), certificate.as_bytes(), key.as_bytes()).unwrap();
+        TcpOptions { tls: Some(tls), ..TcpOptions::default() }
+    }
+}
+
+fn expect_refused(caller: &Endpoint, called: &Endpoint) {
+    wait_until("the caller is refused", || caller.peer(2).failed_attempts > 1);
+    assert_eq!(caller.peer(2).connections, 0);
+    let reasons = [ConnectionRefusal::Certificate, ConnectionRefusal::Broken, ConnectionRefusal::Protection];
+    wait_until("the called counts it", || reasons.iter().any(|it| called.statistics().refused(*it) > 0));
+    assert!(called.messages().is_empty());
+}
+
+#[test]
+fn nodes_with_certificates_of_one_authority_talk() {
+    let authority = Authority::new();
+    let (one, two) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, authority.options(2)));
+    one.connect(2, &two);
+    two.connect(1, &one);
+    let large = append(1, 2, 50, 100_000);
+    one.send(large.clone());
+    one.send(notice(1, 2, 7));
+    two.send(notice(2, 1, 8));
+    assert!(lanes(&two.receive(2)) == lanes(&[large, notice(1, 2, 7)]));
+    assert_eq!(one.receive(1), [notice(2, 1, 8)]);
+    eventually("the round trip is known", || one.peer(2).round_trip);
+}
+
+#[test]
+fn a_node_of_another_authority_is_told_nothing() {
+    let (ours, theirs) = (Authority::new(), Authority::new());
+    let called = Endpoint::new(2, ours.options(2));
+    let caller = Endpoint::new(1, theirs.options(1));
+    caller.knows(2, &called);
+    expect_refused(&caller, &called);
+}
+
+#[test]
+fn a_node_with_the_certificate_of_another_is_refused_on_either_side() {
+    let authority = Authority::new();
+    let called = Endpoint::new(2, authority.options(2));
+    let caller = Endpoint::new(1, authority.options(3));
+    caller.knows(2, &called);
+    expect_refused(&caller, &called);
+    wait_until("by its certificate", || caller.peer(2).refused(ConnectionRefusal::Certificate) > 0);
+
+    let impostor = Endpoint::new(2, authority.options(3));
+    let caller = Endpoint::new(1, authority.options(1));
+    caller.knows(2, &impostor);
+    expect_refused(&caller, &impostor);
+}
+
+#[test]
+fn a_node_without_tls_and_one_with_it_do_not_talk() {
+    let authority = Authority::new();
+    let (with, without) = (Endpoint::new(2, authority.options(2)), Endpoint::with_defaults(1));
+    without.knows(2, &with);
+    expect_refused(&without, &with);
+    let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::with_defaults(2));
+    with.knows(2, &without);
+    expect_refused(&with, &without);
+}
+
+#[test]
+fn a_node_without_tls_says_that_its_peer_uses_it() {
+    let authority = Authority::new();
+    let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::with_defaults(2));
+    with.knows(2, &without);
+    wait_until("the called sees why", || without.statistics().refused(ConnectionRefusal::Protection) > 0);
+    without.knows(1, &with);
+    wait_until("the caller too", || without.peer(1).refused(ConnectionRefusal::Protection) > 0);
+}
+
+#[test]
+fn certificates_are_renewed_without_a_restart() {
+    let (old, new) = (Authority::new(), Authority::new());
+    let (options, renewed) = (old.options(2), new.options(2));
+    let called = Endpoint::new(2, options.clone());
+    let caller = Endpoint::new(1, new.options(1));
+    caller.knows(2, &called);
+    expect_refused(&caller, &called);
+    options.tls.unwrap().renew(&renewed.tls.unwrap()).unwrap();
+    caller.wait_until_connected(2);
+}
+
+#[test]
+fn a_stranger_without_a_certificate_sees_no_hello() {
+    let authority = Authority::new();
+    let endpoint = Endpoint::new(1, authority.options(1));
+    let said = until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes()));
+    assert!(!said.windows(7).any(|window| window == b"quorate"), "{said:?}");
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Certificate) == 1);
+}
+
+#[test]
+fn invalid_certificate_or_key_is_refused_at_the_start() {
+    let authority = Authority::new();
+    let (certificate, key) = authority.issue(Tls::name(CLUSTER, NodeId(1)));
+    let (other, _) = authority.issue(Tls::name(CLUSTER, NodeId(1)));
+    let from_pem = |authority: &str, certificate: &str, key: &str| {
+        Tls::from_pem(authority.as_bytes(), certificate.as_bytes(), key.as_bytes()).unwrap_err()
+    };
+    let ca = &authority.certificate;
+    assert!(matches!(from_pem("", &certificate, &key), TlsError::NotPem { .. }));
+    assert!(matches!(from_pem(ca, &key, &key), TlsError::NotPem { .. }));
+    assert!(matches!(from_pem(ca, &certificate, &certificate), TlsError::NotPem { .. }));
+    assert!(matches!(from_pem(ca, &other, &key), TlsError::Unusable(_)));
+    let missing = Tls::from_pem_files("/no/such/file", "/no/such/file", "/no/such/file").unwrap_err();
+    assert!(missing.to_string().contains("/no/such/file"), "{missing}");
+}

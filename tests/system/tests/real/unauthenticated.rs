@@ -1,0 +1,233 @@
+//! Callers with plain sockets that are no node, or a hostile one, cost one connection and harm no other caller.
+
+use std::io::{Read as _, Write as _};
+
+use quorate::transport::tcp::{ConnectionRefusal, TcpOptions};
+use quorate_simulator::os::net::TcpStream;
+
+use crate::support::{endpoints::*, *};
+
+/// Returns a frame, as in `docs/wire-format.md`.
+fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
+    let rest = [&u32::try_from(body.len()).unwrap().to_be_bytes()[..], &[kind], body].concat();
+    [&crc32fast::hash(&rest).to_be_bytes()[..], &rest].concat()
+}
+
+fn quick() -> TcpOptions {
+    TcpOptions { timeout: 300 * MILLISECOND, ..TcpOptions::default() }
+}
+
+/// Connects as node 2, and reads the answer.
+fn caller(endpoint: &Endpoint) -> TcpStream {
+    let mut socket = stranger(endpoint, &Hello::GOOD.to_bytes());
+    let mut answer = [0xff; 64];
+    socket.read_exact(&mut answer).unwrap();
+    assert_eq!(answer[10], 0, "welcome");
+    socket
+}
+
+#[test]
+fn caller_that_sends_garbage_gets_no_answer() {
+    let endpoint = Endpoint::new(1, quick());
+    assert!(until_closed(stranger(&endpoint, &[b'x'; 100])).is_empty());
+    let request =
+        b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n";
+    assert!(until_closed(stranger(&endpoint, request)).is_empty());
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::Foreign) == 2);
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn caller_that_sends_nothing_or_half_a_hello_times_out() {
+    let endpoint = Endpoint::new(1, quick());
+    let silent = stranger(&endpoint, b"");
+    let half = stranger(&endpoint, &Hello::GOOD.to_bytes()[..30]);
+    assert!(until_closed(silent).is_empty());
+    assert!(until_closed(half).is_empty());
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::Silent) == 2);
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn caller_that_sends_byte_by_byte_gets_no_more_time() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = stranger(&endpoint, b"");
+    let hello = Hello::GOOD.to_bytes();
+    // 20 ms for each byte, which would take more than a second in all; each byte comes long before a wait of its own ends.
+    let dripped = hello.iter().take_while(|byte| {
+        sleep(20 * MILLISECOND);
+        socket.write_all(&[**byte]).is_ok()
+    });
+    assert!(dripped.count() < hello.len() || until_closed(socket).is_empty());
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Silent) == 1);
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn a_hello_that_was_damaged_is_refused() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut bytes = Hello::GOOD.to_bytes();
+    bytes[25] ^= 1;
+    assert!(until_closed(stranger(&endpoint, &bytes)).is_empty());
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Damaged) == 1);
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn a_frame_of_4_gib_is_refused_before_it_comes() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
+    socket.write_all(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 1]).unwrap();
+    assert!(until_closed(socket).is_empty());
+    wait_until("it is counted", || endpoint.statistics().malformed == 1);
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn half_a_frame_times_out() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
+    socket.write_all(&frame(1, &[0; 1000])[..500]).unwrap();
+    assert!(until_closed(socket).is_empty());
+    endpoint.expect_unharmed(TcpOptions::default());
+    wait_until("only the good one is connected", || endpoint.statistics().connections <= 1);
+}
+
+#[test]
+fn invalid_frames_end_the_connection() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut damaged = frame(1, b"body");
+    damaged[11] ^= 1;
+    let (long_ping, long_address) =
+        (frame(2, &[0; 9]), frame(10, format!("{}:7000", "a".repeat(255)).as_bytes()));
+    let bad = [
+        damaged,
+        frame(99, b""),
+        frame(3, &[0; 8]),
+        frame(7, b"chunk"),
+        frame(1, b"no protobuf"),
+        long_ping,
+        long_address,
+    ];
+    for (number, bytes) in bad.iter().enumerate() {
+        let mut socket = caller(&endpoint);
+        socket.write_all(bytes).unwrap();
+        assert!(until_closed(socket).is_empty());
+        wait_until("it is counted", || endpoint.statistics().malformed == number as u64 + 1);
+    }
+    endpoint.expect_unharmed(TcpOptions::default());
+    assert!(endpoint.messages().iter().all(|message| message.from.0 == 3), "only the good node's came");
+}
+
+#[test]
+fn forged_sender_or_receiver_ends_the_connection() {
+    let endpoint = Endpoint::new(1, quick());
+    for forged in [notice(3, 1, 1), notice(2, 3, 1)] {
+        let mut socket = caller(&endpoint);
+        let mut bytes = bytes::BytesMut::zeroed(4);
+        quorate::consensus::wire::encode(&forged, &mut bytes).unwrap();
+        socket.write_all(&frame(1, &bytes)).unwrap();
+        assert!(until_closed(socket).is_empty());
+    }
+    assert!(endpoint.messages().is_empty());
+    endpoint.expect_unharmed(TcpOptions::default());
+}
+
+#[test]
+fn ping_is_answered_and_nothing_else_is_sent() {
+    let endpoint = Endpoint::new(1, quick());
+    let mut socket = caller(&endpoint);
+    socket.write_all(&frame(2, b"12345678")).unwrap();
+    let mut answer = vec![0; 9 + 8];
+    socket.read_exact(&mut answer).unwrap();
+    assert_eq!(answer, frame(3, b"12345678"));
+    assert!(until_closed(socket).is_empty(), "silence ends the connection");
+}
+
+#[test]
+fn oldest_of_too_many_unauthenticated_callers_is_closed() {
+    let tcp = TcpOptions { max_connections: 8, ..TcpOptions::default() };
+    let endpoint = Endpoint::new(1, tcp);
+    let oldest = stranger(&endpoint, b"");
+    let others: Vec<_> = (0..4).map(|_| stranger(&endpoint, b"")).collect();
+    assert!(until_closed(oldest).is_empty());
+    wait_until("four are left", || endpoint.statistics().unauthenticated == 4);
+    assert_eq!(endpoint.statistics().unauthenticated_closed, 1);
+    // A node gets in though strangers hold every place.
+    let good = Endpoint::with_defaults(3);
+    good.knows(1, &endpoint);
+    good.send_until_heard(3, 1, &endpoint);
+    drop(others);
+}
+
+/// Connects from the address 127.0.0.2, which only Linux has without further setup.
+#[cfg(target_os = "linux")]
+fn stranger_from_elsewhere(endpoint: &Endpoint) -> std::net::TcpStream {
+    use rustix::net::{AddressFamily, SocketType, bind, connect, socket};
+    let socket = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
+    bind(&socket, &std::net::SocketAddr::from(([127, 0, 0, 2], 0))).unwrap();
+    connect(&socket, &endpoint.transport.local_address()).unwrap();
+    socket.into()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_flood_of_connections_displaces_only_those_from_its_own_address() {
+    let tcp = TcpOptions { max_connections: 8, timeout: std::time::Duration::MAX, ..TcpOptions::default() };
+    let endpoint = Endpoint::new(1, tcp);
+    let mut slow_node = stranger(&endpoint, b"");
+    let _flood: Vec<_> = (0..50).map(|_| stranger_from_elsewhere(&endpoint)).collect();
+    wait_until("all have arrived", || endpoint.statistics().unauthenticated_closed == 47);
+    slow_node.write_all(&Hello::GOOD.to_bytes()).unwrap();
+    let mut answer = [0xff; 64];
+    slow_node.read_exact(&mut answer).unwrap();
+    assert_eq!(answer[10], 0, "welcome");
+}
+
+#[test]
+fn new_connection_of_a_node_replaces_its_old_one() {
+    let endpoint = Endpoint::with_defaults(1);
+    let old = caller(&endpoint);
+    // It is answered first, and entered then.
+    wait_until("it is entered", || endpoint.statistics().connections == 1);
+    let new = caller(&endpoint);
+    assert!(until_closed(old).is_empty());
+    assert_eq!(endpoint.statistics().connections, 1);
+    drop(new);
+    wait_until("none is left", || endpoint.statistics().connections == 0);
+}
+
+#[test]
+fn there_are_no_more_connections_than_allowed() {
+    let tcp = TcpOptions { max_connections: 1, ..TcpOptions::default() };
+    let endpoint = Endpoint::new(1, tcp);
+    let first = caller(&endpoint);
+    wait_until("it is entered", || endpoint.statistics().connections == 1);
+    let other = Hello { node: 3, incarnation: 1003, ..Hello::GOOD };
+    until_closed(stranger(&endpoint, &other.to_bytes()));
+    assert_eq!((endpoint.statistics().connections, endpoint.statistics().connections_refused), (1, 1));
+    drop(first);
+}
+
+/// Whoever reaches the address can invent as many ids as there are places.
+#[test]
+fn known_peer_displaces_an_unknown_node() {
+    // No connection times out.
+    let tcp = TcpOptions { max_connections: 2, timeout: 3600 * SECOND, ..TcpOptions::default() };
+    let endpoint = Endpoint::new(1, tcp);
+    let unknown = |node| {
+        let hello = Hello { node, incarnation: node, life: node, ..Hello::GOOD };
+        stranger(&endpoint, &hello.to_bytes())
+    };
+    let entered = |count| wait_until("it is entered", || endpoint.statistics().connections == count);
+    let oldest = unknown(8);
+    entered(1);
+    let other = unknown(9);
+    entered(2);
+    let peer = Endpoint::with_defaults(3);
+    endpoint.knows(3, &peer);
+    peer.knows(1, &endpoint);
+    peer.send_until_heard(3, 1, &endpoint);
+    assert_eq!(until_closed(oldest).len(), 64, "it was welcome, and then closed");
+    drop(other);
+}

@@ -1,0 +1,243 @@
+//! Servers that create a cluster, and those that must not.
+
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
+
+use quorate::{Consistency, Group, NodeId, Server, server::ServerError, transport::tcp::Secret};
+use quorate_simulator::{
+    disk::{SimulatedFileSystem, Unsynced},
+    os::{Machine, Task, net::TcpListener},
+};
+
+use crate::support::*;
+
+#[test]
+fn three_servers_create_a_cluster_and_continue_without_their_leader() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let mut servers = Vec::from(cluster(&addresses));
+        for (count, server) in (1..).zip(&servers) {
+            assert_eq!(server.call(add("a")).unwrap(), count, "any server will do");
+        }
+        let lost = leader(&servers);
+        servers.remove(lost).stop().unwrap();
+        assert_eq!(servers[0].call(add("a")).unwrap(), 4);
+        assert_eq!(servers[1].read(|words| words.counts["a"]).unwrap(), 4);
+
+        // The list need not be given again.
+        let again = start_one(server(&addresses[lost]));
+        let local = again.with_consistency(Consistency::Local);
+        wait_until("the server has what it missed", || local.query(count("a")) == Ok(4));
+    });
+}
+
+#[test]
+fn a_server_alone_is_a_cluster_and_keeps_its_state() {
+    simulate(|| {
+        let open = || Server::open("/data").configure(|config| config.disk.segment_bytes = 64 << 10);
+        assert_eq!(start_one(open()).call(add("a")).unwrap(), 1);
+        let server = start_one(open());
+        assert_eq!(server.call(add("a")).unwrap(), 2);
+        let error = start_error(open());
+        assert!(error.starts_with("another process uses the directory"), "{error}");
+    });
+}
+
+#[test]
+fn a_server_stops_with_its_last_clone_and_keeps_its_status() {
+    simulate(|| {
+        let [one, _two] = cluster(&addresses());
+        let (clone, group) = (one.with_timeout(TIMEOUT), Group::clone(&one));
+        drop(one);
+        clone.call(add("a")).unwrap();
+        assert_contains(&clone.status().unwrap(), "\n  n2: ");
+        drop(clone);
+        assert_eq!(group.status().unwrap().to_string(), "n1 stopped on request");
+    });
+}
+
+#[test]
+fn invalid_member_lists_are_refused_with_advice() {
+    simulate(|| {
+        let server = || server("127.0.0.1:7000");
+        for (builder, advice) in [
+            (
+                server().cluster(["127.0.0.1:7000", "10.0.0.2:7000", "10.0.0.2:7000"]),
+                "names 10.0.0.2:7000 twice",
+            ),
+            (server().cluster(ON_MACHINES), "does not contain 127.0.0.1:7000"),
+            (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
+            (Server::open("/data").join("10.0.0.1:7000"), "`listen`"),
+            (server().take_over(), "`join`"),
+        ] {
+            assert_contains(&start_error(builder), advice);
+        }
+    });
+}
+
+#[test]
+fn a_port_in_use_and_a_name_that_does_not_resolve_are_named() {
+    simulate(|| {
+        let [address] = addresses();
+        let (_taken, begin) = (TcpListener::bind(&address).unwrap(), Instant::now());
+        let error = start_error(server(&address));
+        assert!(error.starts_with(&format!("cannot listen at {address}: ")), "{error}");
+        assert_between(begin.elapsed(), SECOND, 1100 * MILLISECOND);
+        assert_contains(&start_error(server("no-such-host.invalid:7000")), "no-such-host.invalid:7000");
+    });
+}
+
+#[test]
+fn a_server_waits_a_moment_for_an_address_that_is_being_closed() {
+    simulate(|| {
+        let [address] = addresses();
+        let taken = TcpListener::bind(&address).unwrap();
+        let started = spawn(move || start_one(server(&address)));
+        sleep(900 * MILLISECOND);
+        drop(taken);
+        started();
+    });
+}
+
+#[test]
+fn initial_members_with_different_lists_are_both_told() {
+    simulate(|| {
+        let list = addresses::<3>();
+        for end in start::<Words, 2>([server(&list[0]).cluster(&list), server(&list[1]).cluster(&list[..2])])
+        {
+            assert_contains(&end.unwrap_err(), "has another list");
+        }
+    });
+}
+
+#[test]
+fn an_initial_member_with_an_emptied_directory_creates_no_second_cluster() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [one, _two, three] = cluster(&addresses);
+        one.call(add("a")).unwrap();
+        three.stop().unwrap();
+        lose_directory(&directory(&addresses[2]));
+        let again = || server(&addresses[2]);
+        let error = start_error(again().cluster(&addresses));
+        assert_contains(&error, "the directory of this server is new: start it with `join`");
+        assert_contains(&start_error(again().join(&addresses[0])), "`take_over`");
+
+        let replaced = start_one(again().cluster(&addresses).take_over());
+        assert_eq!((replaced.status().unwrap().core.id, replaced.call(add("a"))), (NodeId(4), Ok(2)));
+        wait_until("it has taken the place of the old one", || {
+            let members = one.status().unwrap().core.membership;
+            members.contains(NodeId(4)) && !members.contains(NodeId(3))
+        });
+    });
+}
+
+#[test]
+fn a_server_with_another_secret_is_told_at_once() {
+    simulate(|| {
+        let [one, two] = addresses();
+        let _alone = start_one(server(&one));
+        for stranger in [server(&two).join(&one), server_in("/other".as_ref(), &two).cluster([&one, &two])] {
+            let begin = Instant::now();
+            let error = start_error(stranger.secret(Secret::from_bytes("fedcba9876543210").unwrap()));
+            assert!(error.contains(&one) && error.contains("secret"), "{error}");
+            assert!(begin.elapsed() < 100 * MILLISECOND, "{:?}", begin.elapsed());
+        }
+    });
+}
+
+#[test]
+fn a_public_address_without_a_secret_needs_consent() {
+    simulate(|| {
+        let open = || {
+            let builder = Server::open("/data").listen("0.0.0.0:0").advertise("127.0.0.1:0");
+            builder.configure(|config| config.disk.segment_bytes = 64 << 10)
+        };
+        let (error, log) = (start_error(open()), Log::default());
+        assert!(error.contains("can be reached from other machines") && error.contains("secret"), "{error}");
+        let server = start_one(open().insecure().logger(log.logger()));
+        assert!(log.count("because neither a secret nor TLS is set up") > 0, "{:#?}", log.lines());
+        assert_eq!(server.call(add("a")).unwrap(), 1);
+    });
+}
+
+/// The time that each sync takes. It is long, so that a power cut can fall between any two of them.
+const SYNC_TIME: Duration = Duration::from_millis(20);
+
+type Start = Task<Result<ServerProcess, ServerError>>;
+
+fn start_member(machine: &Machine, cluster: &'static [&str]) -> Start {
+    machine.set_sync_time(SYNC_TIME, SYNC_TIME);
+    start_on_machine(machine, |builder| builder.cluster(cluster.iter().copied()))
+}
+
+fn cluster_id(start: Start) -> Result<u64, ServerError> {
+    Ok(start.join().unwrap()?.run(Server::cluster_id))
+}
+
+/// Repeats a bootstrap, and calls `interrupt` a little later each time, until the bootstrap has finished by then.
+fn at_each_moment(interrupt: impl Fn(&[Machine; 3], [Start; 3])) {
+    let has_finished = Cell::new(false);
+    for step in (0..).take_while(|_| !has_finished.get()) {
+        simulate(|| {
+            let machines = [1, 2, 3].map(machine);
+            let starts = machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES));
+            sleep(SYNC_TIME * step);
+            if starts.iter().all(Task::is_finished) {
+                assert!(step > 10, "only {step} moments");
+                return has_finished.set(true);
+            }
+            interrupt(&machines, starts);
+        });
+    }
+}
+
+#[test]
+fn a_power_failure_at_any_moment_of_a_bootstrap_leads_to_one_cluster() {
+    at_each_moment(|machines, [first, _, third]| {
+        machines[1].power_off(Unsynced::Random);
+        let starts = [first, start_member(&machines[1], &ON_MACHINES), third];
+        assert_eq!(BTreeSet::from(starts.map(|start| cluster_id(start).unwrap())).len(), 1);
+    });
+}
+
+/// A server that has created the cluster may have acknowledged commands, so nobody may be told to empty it.
+#[test]
+fn initial_members_are_told_to_start_again_only_if_no_cluster_exists() {
+    let seen = [Cell::new(false), Cell::new(false)];
+    at_each_moment(|machines, _| {
+        machines.iter().for_each(|machine| machine.power_off(Unsynced::Random));
+        machines[2].replace_disk(SimulatedFileSystem::new(7));
+        let ends = machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES)).map(cluster_id);
+        let was_told = ends.iter().any(
+            |end| matches!(end, Err(ServerError::Refused(text)) if text.contains("empty their directories")),
+        );
+        assert_eq!(ends.iter().flatten().collect::<BTreeSet<_>>().len(), usize::from(!was_told), "{ends:?}");
+        seen[usize::from(was_told)].set(true);
+    });
+    assert!(seen.iter().all(Cell::get), "only one of the two cases has occurred");
+}
+
+#[test]
+fn initial_members_whose_clocks_are_a_day_apart_are_both_told() {
+    simulate(|| {
+        let machines = [1, 2].map(machine);
+        machines[1].set_wall_clock_offset(86_400_000);
+        for start in machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES[..2])) {
+            assert_contains(&cluster_id(start).unwrap_err(), "86400s apart: set both by NTP");
+        }
+    });
+}
+
+#[test]
+fn a_bootstrap_reports_a_full_disk_and_succeeds_when_there_is_room() {
+    simulate(|| {
+        let machine = machine(1);
+        machine.disk().set_capacity(Some(0));
+        assert_contains(
+            &cluster_id(start_member(&machine, &ON_MACHINES[..1])).unwrap_err(),
+            "has free space",
+        );
+        machine.disk().set_capacity(None);
+        cluster_id(start_member(&machine, &ON_MACHINES[..1])).unwrap();
+    });
+}

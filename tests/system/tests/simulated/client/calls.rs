@@ -1,0 +1,119 @@
+//! What a client reads, and which errors it reports.
+
+use quorate::{
+    Consistency::{Linearizable, Local, Sequential},
+    Replicated,
+    transport::tcp::Secret,
+};
+use serde::{Deserialize, Serialize};
+
+use super::*;
+
+/// A server with old data may answer a sequential read only if the client has not seen anything newer.
+#[test]
+fn a_sequential_read_never_goes_back() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [first, second, third] = cluster(&addresses);
+        let [writer, reader, stranger] = [(); 3].map(|()| client::<Words>(&addresses));
+        let read =
+            |client: &Group<Words>, consistency| client.with_consistency(consistency).query(count("a"));
+        for written in 1..=20 {
+            assert_eq!(writer.call(add("a")), Ok(written));
+            // A client always sees its own writes, even if a follower answers.
+            assert_eq!(read(&writer, Sequential), Ok(written));
+        }
+        assert!(read(&reader, Sequential).unwrap() <= 20);
+        assert_eq!(reader.with_consistency(Local).query(add("a")), Err(CallError::NotReadOnly));
+
+        first.stop().unwrap();
+        assert_eq!((writer.call(add("a")), read(&reader, Linearizable)), (Ok(21), Ok(21)));
+        drop((second, third));
+        let _alone = server(&addresses[0]).start(Words::default()).unwrap();
+        for (client, consistency) in [(&stranger, Local), (&stranger, Sequential), (&reader, Local)] {
+            assert!(read(client, consistency).unwrap() <= 20, "{consistency:?}");
+        }
+        takes(5_000..5_001, || read(&writer.with_timeout(5 * SECOND), Sequential).unwrap_err());
+    });
+}
+
+#[test]
+fn a_client_without_servers_gives_up_in_time_and_says_that_nothing_happened() {
+    simulate(|| {
+        let client = client::<Words>(&[ADDRESS]).with_timeout(SECOND);
+        let call = takes(1_000..1_001, || client.call(add("a")).unwrap_err());
+        let query = takes(1_000..1_001, || client.query(count("a")).unwrap_err());
+        for error in [call, query] {
+            assert!(
+                matches!(&error, CallError::Unreachable(trouble) if trouble.contains(ADDRESS)),
+                "{error}"
+            );
+            assert!(!error.may_have_taken_effect());
+        }
+    });
+}
+
+#[test]
+fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [first, second, _third] = cluster(&addresses);
+        first.call(add("a")).unwrap();
+        drop((first, second));
+        let client = client::<Words>(&addresses).with_timeout(5 * SECOND);
+        let error = takes(5_000..5_001, || client.query(count("a")).unwrap_err());
+        assert!(matches!(error, CallError::Unreachable(_)), "{error}");
+        assert!(addresses.iter().all(|address| error.to_string().contains(address)), "{error}");
+    });
+}
+
+#[test]
+fn a_client_with_another_secret_or_none_is_told_to_set_it() {
+    simulate(|| {
+        let _server = single_server();
+        let builder = || Client::<Words>::builder([ADDRESS, "127.0.0.1:1"]).timeout(SECOND);
+        let other = Secret::from_bytes("fedcba9876543210").unwrap();
+        for client in [builder().secret(other).connect(), builder().connect()] {
+            for error in [client.call(add("a")).unwrap_err(), client.read(|_| ()).unwrap_err()] {
+                assert!(matches!(error, CallError::Unauthenticated(_)), "{error}");
+                assert!(error.to_string().contains("secret_file"), "{error}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_command_that_is_too_large_is_refused_at_once() {
+    simulate(|| {
+        let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        // The first is too large for an entry of the log, and the second also for a message.
+        for word in [9, 17].map(|mebibytes| add(&"x".repeat(mebibytes * MIB))) {
+            for error in takes(0..50, || [client.call(&word), server.call(&word)].map(Result::unwrap_err)) {
+                assert!(matches!(refusal(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
+            }
+        }
+        assert_eq!(client.call(add("a")), Ok(1));
+    });
+}
+
+/// Has the commands of [`Words`], and another type of replies.
+#[derive(Clone, Serialize, Deserialize)]
+struct OtherReplies;
+
+impl Replicated for OtherReplies {
+    type Command = Command;
+    type Reply = String;
+
+    fn apply(&mut self, _command: Command) -> String {
+        String::new()
+    }
+}
+
+#[test]
+fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
+    simulate(|| {
+        let server = single_server();
+        assert_eq!(client::<OtherReplies>(&[ADDRESS]).call(add("a")), Err(CallError::TypeMismatch));
+        assert_eq!(server.call(add("a")), Ok(2));
+    });
+}

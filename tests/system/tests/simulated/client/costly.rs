@@ -1,0 +1,106 @@
+//! A state whose commands and queries cost what the caller asks for.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use bytes::Bytes;
+use quorate::{
+    GroupId, Replicated,
+    internals::{Load, RawClient},
+    server::ServerConfig,
+    transport::tcp::TcpOptions,
+};
+use serde::{Deserialize, Serialize};
+
+use super::*;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Costly {
+    pub(super) commands: usize,
+    ballast: Bytes,
+    #[serde(skip)]
+    runs: Arc<AtomicUsize>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Cost {
+    Free,
+    ReplyBytes(usize),
+    Millis(u32),
+}
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) commands: usize,
+    pub(super) runs: usize,
+    pub(super) padding: Bytes,
+}
+
+impl Replicated for Costly {
+    type Command = Cost;
+    type Reply = Receipt;
+
+    fn apply(&mut self, cost: Cost) -> Receipt {
+        self.commands += 1;
+        self.query(&cost).unwrap()
+    }
+
+    fn query(&self, cost: &Cost) -> Option<Receipt> {
+        self.runs.fetch_add((!matches!(cost, Cost::Free)).into(), Ordering::Relaxed);
+        let mut padding = Bytes::new();
+        match *cost {
+            Cost::Free => {}
+            Cost::ReplyBytes(bytes) => padding = vec![0; bytes].into(),
+            Cost::Millis(millis) => sleep(millis * MILLISECOND),
+        }
+        Some(Receipt { commands: self.commands, runs: self.runs(), padding })
+    }
+}
+
+impl Costly {
+    pub(super) fn with_size(bytes: usize) -> Self {
+        Self { ballast: vec![0; bytes].into(), ..Self::default() }
+    }
+
+    /// Returns how many commands and queries that are not free have begun on this state and its clones.
+    pub(super) fn runs(&self) -> usize {
+        self.runs.load(Ordering::Relaxed)
+    }
+
+    /// Starts a server at [`ADDRESS`], and a modest client that has sent one command.
+    pub(super) fn serve(&self, change: impl FnOnce(&mut ServerConfig)) -> (Server<Self>, Client<Self>) {
+        let server = server(ADDRESS).configure(change).start(self.clone()).unwrap();
+        let modest = client::<Self>(&[ADDRESS]);
+        modest.call(Cost::Free).unwrap();
+        (server, modest)
+    }
+
+    /// Starts a cluster whose servers have clones of this state.
+    pub(super) fn cluster<const N: usize>(&self, addresses: &[String; N]) -> [Server<Self>; N] {
+        let servers = addresses.each_ref().map(|address| (server(address).cluster(addresses), self.clone()));
+        start_with(servers).map(Result::unwrap)
+    }
+
+    /// Starts a group on a server. Its only replica is at `address`.
+    pub(super) fn group(&self, server: &Server<Self>, name: &str, address: &str) -> Group<Self> {
+        server.group(name).on([address]).timeout(TIMEOUT).start(self.clone()).unwrap()
+    }
+}
+
+pub(super) fn connect(address: &str) -> RawClient {
+    let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
+    RawClient::connect(address, &options, TIMEOUT).unwrap()
+}
+
+pub(super) fn send(connection: &mut RawClient, load: Load, cost: Cost, count: usize) {
+    connection.send_load(GroupId::MAIN, load, &quorate::typed::encode(&cost).unwrap(), count).unwrap();
+}
+
+/// Sends `count` equal requests on a new connection to [`ADDRESS`].
+pub(super) fn burst(load: Load, cost: Cost, count: usize) -> RawClient {
+    let mut connection = connect(ADDRESS);
+    send(&mut connection, load, cost, count);
+    connection
+}

@@ -1,0 +1,100 @@
+//! How long a modest client waits behind the expensive requests of greedy ones.
+
+use quorate::internals::Load;
+
+use super::{costly::*, *};
+
+const EXPENSIVE: Cost = Cost::Millis(20);
+
+/// Checks that each of ten requests waits for at most `limit` expensive ones, including the one that is running.
+#[track_caller]
+fn assert_waits_at_most(limit: usize, state: &Costly, modest: &Client<Costly>, load: Load) {
+    wait_until("an expensive request has begun", || state.runs() > 0);
+    let waits = [(); 10].map(|()| {
+        let before = state.runs();
+        let reply = if load == Load::Command { modest.call(Cost::Free) } else { modest.query(Cost::Free) };
+        reply.unwrap().runs - before + 1
+    });
+    assert!(waits.iter().all(|wait| *wait <= limit), "{waits:?} is more than {limit}");
+}
+
+/// One greedy connection has a quarter of the window. Many have the whole window, and one request each. The windows are
+/// smaller than the queues of the node.
+fn modest_client_waits_for_one_window(load: Load) {
+    for (max_pending, greedy, limit) in [(16_384, 1, 64), (16_384, 8, 256 + 8), (100, 8, 50 + 8)] {
+        simulate(|| {
+            let state = Costly::default();
+            let (_server, modest) = state.serve(|config| config.node.max_pending_requests = max_pending);
+            let mut greedy: Vec<_> = (0..greedy).map(|_| connect(ADDRESS)).collect();
+            greedy.iter_mut().for_each(|greedy| send(greedy, load, EXPENSIVE, 1_024));
+            assert_waits_at_most(limit, &state, &modest, load);
+        });
+    }
+}
+
+#[test]
+fn h13_a_modest_client_does_not_wait_behind_queued_commands() {
+    modest_client_waits_for_one_window(Load::Command);
+}
+
+#[test]
+fn h13_a_modest_client_does_not_wait_behind_queued_reads() {
+    [Load::Query, Load::Watch].into_iter().for_each(modest_client_waits_for_one_window);
+}
+
+/// The limits are the widest windows in the guide's page of limits. A server forgets a client that is idle for 10 s.
+#[test]
+fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
+    for (idle, limit) in [(Duration::ZERO, 64), (11 * SECOND, 256)] {
+        simulate(|| {
+            let state = Costly::default();
+            let (_server, modest) = state.serve(|_| {});
+            sleep(idle);
+            let mut greedy = burst(Load::Command, Cost::Free, 1_000);
+            (0..1_000).for_each(|_| assert!(greedy.receive_load().unwrap()));
+            send(&mut greedy, Load::Command, EXPENSIVE, 1_024);
+            assert_waits_at_most(limit, &state, &modest, Load::Command);
+        });
+    }
+}
+
+#[test]
+fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
+    simulate(|| {
+        let (server, _) = Costly::default().serve(|_| {});
+        let ticks = || server.status().unwrap().counters.ticks;
+        // The state machine is held up by the first command, and then finds all others at once.
+        let costs = [Cost::Millis(200)].into_iter().chain([EXPENSIVE; 40]);
+        let (before, calls) = (ticks(), Vec::from_iter(costs.map(|cost| server.call_async(cost))));
+        calls.into_iter().for_each(|mut call| drop(call.wait(TIMEOUT).unwrap()));
+        assert!((19..=21).contains(&(ticks() - before)), "{} ticks of 50 ms in a second", ticks() - before);
+    });
+}
+
+/// The commands in the window take five seconds, which is longer than a read waits for a state machine that hangs, or for a leader.
+#[test]
+fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
+    simulate(|| {
+        let (_server, modest) = Costly::default().serve(|config| {
+            // Most of the backlog is not even passed to the applier.
+            (config.raft.max_applying_bytes, config.node.request_timeout) = (100, Some(2 * SECOND));
+            config.raft.overrides.max_committed_bytes_per_ready = 100;
+        });
+        let _greedy = [(); 8].map(|()| burst(Load::Command, EXPENSIVE, 1_024));
+        sleep(SECOND);
+        takes(5_000..(256 + 8) * 20, || modest.query(Cost::Free).unwrap());
+    });
+}
+
+/// There are more reads than threads. Those that get a thread later must not wait for the backlog of five seconds once more.
+#[test]
+fn reads_in_the_background_wait_for_a_backlog_only_once() {
+    simulate(|| {
+        let server = server(ADDRESS).start(Costly::default()).unwrap();
+        let _greedy = burst(Load::Command, EXPENSIVE, 2_048);
+        sleep(SECOND);
+        let reads = [(); 64].map(|()| server.with_background_reads().query_async(Cost::Millis(100)));
+        // Sixteen threads need 400 ms for them.
+        takes(5_400..5_700, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
+    });
+}

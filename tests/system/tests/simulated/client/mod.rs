@@ -1,0 +1,48 @@
+//! The handle [`Group`](quorate::Group), and the clients that call a cluster from outside.
+
+mod api;
+mod calls;
+mod cluster_ids;
+mod costly;
+mod failover;
+mod fairness;
+mod liveness;
+mod overload;
+mod raw;
+mod sessions;
+mod types;
+mod waiting;
+
+use std::{ops::Range, time::Duration};
+
+use quorate::{Client, Group, Server, ServerBuilder, node::RefusalReason, typed::CallError};
+
+use crate::support::*;
+
+const MIB: usize = 1 << 20;
+
+/// The address in tests with only one server.
+const ADDRESS: &str = "127.0.0.1:7000";
+
+fn single_server() -> Server<Words> {
+    server(ADDRESS).start(Words::default()).unwrap()
+}
+
+/// Returns the builder of a server that has no secret, so that a test can speak its protocol.
+fn insecure_server(address: &str) -> ServerBuilder<Words> {
+    server(address).insecure().configure(|config| config.tcp.secret = None)
+}
+
+/// Runs `action`, and checks how many milliseconds it takes.
+#[track_caller]
+fn takes<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let result = action();
+    let took = start.elapsed();
+    assert!(millis.contains(&took.as_millis()), "it took {took:?}, and not {millis:?} ms");
+    result
+}
+
+fn refusal(error: &CallError) -> Option<RefusalReason> {
+    if let CallError::NotAccepted(refusal) = error { Some(refusal.reason) } else { None }
+}

@@ -1,0 +1,191 @@
+//! Clients that ask a server for more memory, connections or sessions than it has.
+
+use quorate::{
+    GroupId,
+    internals::{
+        Load, Verdict,
+        sessions::{SessionCommand, SessionOptions},
+    },
+};
+
+use super::{costly::*, *};
+use crate::support::repeated::proposal;
+
+/// Returns the value in the first line of a server's metrics of clients that contains `name`.
+fn metric(server: &Server<Costly>, name: &str) -> usize {
+    let page = server.metrics().render();
+    let line = page.lines().find(|line| line.starts_with("quorate_client") && line.contains(name)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+fn held(server: &Server<Costly>) -> usize {
+    metric(server, "quorate_client_bytes")
+}
+
+#[test]
+fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
+    simulate(|| {
+        let state = Costly::with_size(MIB / 4);
+        let (server, modest) = state.serve(|config| config.max_client_bytes = 8 * MIB);
+        for load in [Load::Query, Load::Command, Load::Watch, Load::State] {
+            let before = state.runs();
+            let mut greedy = [ADDRESS; 4].map(connect);
+            greedy.iter_mut().for_each(|greedy| send(greedy, load, Cost::ReplyBytes(MIB / 4), 256));
+            wait_until("the server holds replies", || held(&server) >= 4 * MIB);
+            for _ in 0..5 {
+                takes(0..10, || modest.call(Cost::Free).and_then(|_| modest.query(Cost::Free)).unwrap());
+                // Each of up to four threads may be encoding one more.
+                assert!(held(&server) < 8 * MIB + (1 + 4) * MIB / 4, "{load:?}");
+            }
+            // The buffers of the sockets take some replies too. A command cannot be refused because of its reply.
+            let replies = state.runs() - before;
+            assert!(load == Load::Command || replies < 256, "{load:?}: {replies} replies");
+            assert!(greedy.iter_mut().any(|greedy| greedy.receive_load().unwrap()), "{load:?}");
+            drop(greedy);
+            wait_until("all is released", || held(&server) == 0);
+        }
+    });
+}
+
+#[test]
+fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
+    simulate(|| {
+        let (addresses, state) = (addresses::<2>(), Costly::default());
+        let [near, far] = addresses.each_ref().map(|address| server(address).cluster(&addresses));
+        let servers =
+            start([near.configure(|config| config.max_client_bytes = MIB), far]).map(Result::unwrap);
+        let groups = servers.each_ref().map(|server| state.group(server, "far", &addresses[1]));
+        groups[0].call(Cost::Free).unwrap();
+        let (mut greedy, cost) =
+            (connect(&addresses[0]), quorate::typed::encode(&Cost::ReplyBytes(MIB / 64)));
+        greedy.send_load(groups[0].id().unwrap(), Load::Query, &cost.unwrap(), 256).unwrap();
+        sleep(SECOND / 2);
+        assert!(metric(&servers[0], "refused") > 0 && metric(&servers[0], "disconnected") == 0);
+        assert!((MIB / 2..MIB + MIB / 8).contains(&held(&servers[0])));
+        assert!(greedy.receive_load().unwrap());
+    });
+}
+
+#[test]
+fn a_client_that_reads_gets_all_its_replies_however_small_the_budget_is() {
+    simulate(|| {
+        let (_server, client) = Costly::default().serve(|config| config.max_client_bytes = 1);
+        let both = |cost| (client.call_async(cost), client.query_async(cost));
+        let mut commands = [Cost::ReplyBytes(40_000); 40].map(both).map(|(mut call, mut query)| {
+            let (call, query) = (call.wait(TIMEOUT).unwrap(), query.wait(TIMEOUT).unwrap());
+            assert_eq!([call.padding.len(), query.padding.len()], [40_000; 2]);
+            call.commands
+        });
+        commands.sort_unstable();
+        assert!(commands.into_iter().eq(2..=41), "each command has taken effect once");
+    });
+}
+
+#[test]
+fn a_client_that_does_not_read_is_disconnected_when_memory_is_short() {
+    simulate(|| {
+        let (server, modest) = Costly::default().serve(|config| config.max_client_bytes = MIB);
+        let _greedy = burst(Load::Query, Cost::ReplyBytes(2 * MIB), 256);
+        // A message may take a second. The server checks this four times a second.
+        takes(1_000..1_550, || {
+            wait_until("the server has closed the connection", || {
+                assert_eq!(modest.query(Cost::ReplyBytes(100_000)).unwrap().padding.len(), 100_000);
+                metric(&server, "disconnected") > 0
+            });
+        });
+    });
+}
+
+#[test]
+fn batches_keep_order_and_replies_with_a_small_window_and_small_messages() {
+    simulate(|| {
+        let (server, client) = Costly::default().serve(|config| {
+            (config.raft.max_entry_bytes, config.raft.max_message_bytes) = (MIB / 16, MIB / 16);
+            (config.tcp.max_message_bytes, config.max_client_commands) = (MIB / 8, 16);
+        });
+        let costs = [Cost::ReplyBytes(MIB / 32); 100];
+        let calls = costs.map(|cost| client.call_async(cost));
+        assert!(calls.into_iter().map(|mut call| call.wait(TIMEOUT).unwrap().commands).eq(2..=101));
+        let queries = costs.map(|cost| client.query_async(cost));
+        assert!(queries.into_iter().all(|mut query| query.wait(TIMEOUT).unwrap().padding.len() == MIB / 32));
+        assert_eq!(metric(&server, "reply_dropped"), 0);
+    });
+}
+
+#[test]
+fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
+    simulate(|| {
+        const SESSIONS_MAX: u64 = 32_768;
+        let (server, modest) = Costly::default().serve(|_| {});
+        let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() };
+        let (mut greedy, open) = (connect(ADDRESS), proposal(GroupId::MAIN, &open.encode()));
+        for _ in 0..SESSIONS_MAX / 256 {
+            (0..256).for_each(|_| greedy.send(0, &open).unwrap());
+            (0..256).for_each(|_| assert!(greedy.receive_load().unwrap()));
+        }
+        assert_eq!(modest.call(Cost::Free).unwrap().commands, 2);
+        wait_until("the modest client has lost its session, and displaced another", || {
+            let usage = server.status().unwrap().session_usage;
+            usage.is_some_and(|usage| usage.sessions == SESSIONS_MAX && usage.evictions >= 2)
+        });
+    });
+}
+
+#[test]
+fn an_operator_is_served_when_greedy_clients_have_all_connections() {
+    simulate(|| {
+        let _running = Costly::default().serve(|config| config.max_clients = Some(12));
+        let _greedy = [(); 12].map(|()| {
+            let mut connection = burst(Load::Query, Cost::Millis(20), 256);
+            connection.receive_load().unwrap();
+            connection
+        });
+        let mut operator = connect(ADDRESS);
+        operator.send(0, &[1, 2, 0]).unwrap();
+        let (_, verdict) = takes(0..1, || operator.receive().unwrap());
+        assert!(matches!(verdict, Verdict::Served(response) if response.starts_with("Value")));
+    });
+}
+
+/// For a backup, a server reads the copies of the others one after the other.
+#[test]
+fn a_download_waits_for_a_server_that_reads_it_late() {
+    simulate(|| {
+        let _running = Costly::with_size(MIB).serve(|_| {});
+        let mut reader = connect(ADDRESS);
+        reader.send(0, &[1, 2, 5]).unwrap();
+        sleep(30 * SECOND);
+        while reader.receive().unwrap().1 != Verdict::Served("Done".to_owned()) {}
+    });
+}
+
+#[test]
+fn h14_replies_and_states_that_are_too_large_are_errors_that_say_why() {
+    simulate(|| {
+        let ((server, client), cost) =
+            (Costly::with_size(17 * MIB).serve(|_| {}), Cost::ReplyBytes(17 * MIB));
+        let error = client.call(cost).unwrap_err();
+        assert!(matches!(error, CallError::ReplyNotEncoded(_)) && error.may_have_taken_effect(), "{error}");
+        let text = error.to_string();
+        assert!(text.contains("was applied") && text.contains("max_message_bytes"), "{text}");
+        assert_eq!(client.query(Cost::Free).unwrap().commands, 2);
+        for read in [client.query(cost), client.watch(cost, &Receipt::default())] {
+            let error = read.map(drop).unwrap_err();
+            assert!(
+                matches!(&error, CallError::ReadFailed(it) if it.contains("max_message_bytes")),
+                "{error}"
+            );
+        }
+        let error = client.read(|_| ()).unwrap_err();
+        assert!(matches!(&error, CallError::ReadFailed(it) if it.contains("Replicated::query")), "{error}");
+        assert_eq!(server.query(cost).unwrap().padding.len(), 17 * MIB, "a local caller needs no message");
+    });
+}
+
+#[test]
+fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
+    simulate(|| {
+        let (_server, client) = Costly::default().serve(|config| config.tcp.max_message_bytes = 32 * MIB);
+        assert_eq!(client.call(Cost::ReplyBytes(17 * MIB)).unwrap().padding.len(), 17 * MIB);
+    });
+}

@@ -1,0 +1,84 @@
+//! Ordinary use reaches no hidden limit of a session, and a client closes its sessions.
+
+use quorate::internals::sessions::SessionOptions;
+use quorate_simulator::os::net::TcpListener;
+
+use super::*;
+
+fn window() -> u64 {
+    SessionOptions::default().window
+}
+
+#[test]
+fn a_reply_that_nobody_collects_holds_up_no_later_command() {
+    simulate(|| {
+        let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        let both = |word| [server.call_async(add(word)), client.call_async(add(word))];
+        let kept = both("kept");
+        for _ in 0..2 * window() / 64 {
+            let calls = ["later"; 64].map(both).into_iter().flatten();
+            calls.for_each(|mut call| assert!(call.wait(TIMEOUT).unwrap() > 0));
+        }
+        let replies = kept.map(|mut call| call.wait(TIMEOUT).unwrap());
+        assert!(replies == [1, 2] || replies == [2, 1], "{replies:?}");
+    });
+}
+
+#[test]
+fn many_more_commands_than_the_window_are_each_sent_once() {
+    simulate(|| {
+        let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        let both = |word| [server.call_async(add(word)), client.call_async(add(word))];
+        assert!(both("opens the sessions").iter_mut().all(|call| call.wait(TIMEOUT).is_ok()));
+        let entries = || server.status().unwrap().core.last_index.0;
+        // The status is a moment old.
+        sleep(SECOND);
+        let before = entries();
+        let calls: Vec<_> = (0..3 * window()).flat_map(|_| both("a")).collect();
+        // The last one first: it must not depend on the collection of the other replies.
+        calls.into_iter().rev().for_each(|mut call| assert!(call.wait(TIMEOUT).unwrap() > 0));
+        assert_eq!(server.query(count("a")), Ok(6 * window()));
+        sleep(SECOND);
+        assert_eq!(entries() - before, 6 * window());
+    });
+}
+
+#[test]
+fn commands_that_nobody_waits_for_are_sent_again_when_the_leader_dies() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        let client = client::<Words>(&ON_MACHINES);
+        client.call(add("first")).unwrap();
+        let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+        let kept: Vec<_> = (0..2 * window()).map(|_| client.call_async(add("kept"))).collect();
+        sleep(MILLISECOND);
+        leader.process.kill();
+        assert_eq!(client.call(add("later")), Ok(1));
+        wait_until("all commands are applied", || client.query(count("kept")) == Ok(2 * window()));
+        let mut replies: Vec<_> = kept.into_iter().map(|mut call| call.wait(TIMEOUT).unwrap()).collect();
+        replies.sort_unstable();
+        assert!(replies.into_iter().eq(1..=2 * window()), "each command has taken effect once");
+    });
+}
+
+#[test]
+fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
+    simulate(|| {
+        let server = single_server();
+        let group = start_on(&server, "words");
+        let open = |group: &Group<Words>| group.status().unwrap().session_usage.unwrap().sessions;
+        let [leaving, staying] = [(); 2].map(|()| client::<Words>(&[ADDRESS]));
+        let named = leaving.group::<Words>("words");
+        assert!([&*leaving, &named, &*staying].iter().all(|group| group.call(add("a")).is_ok()));
+        wait_until("the sessions are open", || (open(&server), open(&group)) == (2, 1));
+        drop(leaving);
+        wait_until("one session is closed", || (open(&server), open(&group)) == (1, 1));
+        takes(0..3, || drop(named));
+        wait_until("the other one is closed", || open(&group) == 0);
+        server.stop().unwrap();
+        // Now the address accepts connections, but never answers.
+        let _silent = TcpListener::bind(ADDRESS).unwrap();
+        sleep(MILLISECOND);
+        takes(1_000..1_001, || drop(staying));
+    });
+}

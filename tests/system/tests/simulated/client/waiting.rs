@@ -1,0 +1,123 @@
+//! Reads that wait until the state has changed.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use quorate::client::Pending;
+use quorate_simulator::os::{self, Task};
+
+use super::*;
+
+/// How often "a" was added, if that is more than `seen`.
+fn more_than(seen: u64) -> impl Fn(&Words) -> Option<u64> + Send + Sync + 'static {
+    move |words| words.counts.get("a").copied().filter(|count| *count > seen)
+}
+
+/// A read continues only while somebody waits for it.
+fn wait_in_thread(mut read: Pending<u64>) -> Task<Result<u64, CallError>> {
+    os::spawn("reader", move || read.wait(TIMEOUT))
+}
+
+#[test]
+fn a_change_is_told_at_once_on_every_server_and_to_clients() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let (servers, client) = (cluster(&addresses), client::<Words>(&addresses));
+        assert_eq!(client.watch(count("a"), &7), Ok(0));
+        for seen in 0..2 {
+            let [one, two, three] = servers.each_ref().map(|server| server.wait_until_async(more_than(seen)));
+            let readers = [one, two, three, client.watch_async(count("a"), &seen)].map(wait_in_thread);
+            sleep(300 * MILLISECOND);
+            assert!(!readers.iter().any(Task::is_finished), "somebody was told of nothing");
+            assert_eq!(servers[0].call(add("a")), Ok(seen + 1));
+            assert_eq!(takes(0..10, || readers.map(|reader| reader.join().unwrap().unwrap())), [seen + 1; 4]);
+        }
+    });
+}
+
+#[test]
+fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
+    simulate(|| {
+        const CHANGES: u64 = 60;
+        let addresses = addresses::<3>();
+        let (mut servers, client) = (cluster(&addresses), client::<Words>(&addresses));
+        let followers = [(); 3].map(|()| client.clone()).map(|client| {
+            spawn(move || {
+                let mut seen = 0;
+                while seen < CHANGES {
+                    let now = client.watch(count("a"), &seen).unwrap();
+                    assert!(now > seen, "{now} was told after {seen}");
+                    seen = now;
+                }
+            })
+        });
+        for change in 1..=CHANGES {
+            assert_eq!(client.call(add("a")), Ok(change));
+            if change % 20 == 0 {
+                // A reader that waits on a server that stops is told so.
+                let at = leader(&servers);
+                let reader = wait_in_thread(servers[at].wait_until_async(more_than(CHANGES)));
+                sleep(100 * MILLISECOND);
+                servers[at].stop().unwrap();
+                let error = takes(0..1, || reader.join().unwrap().unwrap_err());
+                assert_eq!(refusal(&error), Some(RefusalReason::Stopped), "{error}");
+                servers[at] = server(&addresses[at]).start(Words::default()).unwrap();
+            }
+        }
+        followers.into_iter().for_each(|join| join());
+    });
+}
+
+#[test]
+fn a_read_is_repeated_until_the_server_hears_a_leader() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let builders = addresses.each_ref().map(|address| {
+            // The node itself refuses a read sooner than the caller does.
+            server::<Words>(address)
+                .cluster(&addresses)
+                .configure(|config| config.node.request_timeout = Some(SECOND))
+        });
+        let [first, second] = start(builders).map(Result::unwrap);
+        first.call(add("a")).unwrap();
+        drop(second);
+        wait_until("the server has lost its leader", || first.status().unwrap().core.leader.is_none());
+
+        let read = || first.read_async(|words| words.counts["a"]);
+        let error = takes(1_500..1_501, || read().wait(1_500 * MILLISECOND).unwrap_err());
+        assert_eq!(refusal(&error), Some(RefusalReason::ReadTimeout), "{error}");
+        let reader = wait_in_thread(read());
+        sleep(1_500 * MILLISECOND);
+        assert!(!reader.is_finished(), "the read was given up");
+        let _second = server(&addresses[1]).start(Words::default()).unwrap();
+        assert_eq!(reader.join(), Some(Ok(1)));
+    });
+}
+
+#[test]
+fn many_waiting_readers_do_not_hold_up_a_busy_state() {
+    simulate(|| {
+        const READERS: usize = 1_000;
+        let (server, looks) = (single_server(), Arc::new(AtomicUsize::new(0)));
+        let readers = [(); READERS].map(|()| {
+            let looks = Arc::clone(&looks);
+            wait_in_thread(server.wait_until_async(move |words: &Words| {
+                looks.fetch_add(1, Ordering::Relaxed);
+                more_than(2_999)(words)
+            }))
+        });
+        wait_until("all have looked", || looks.load(Ordering::Relaxed) >= READERS);
+        let begin = Instant::now();
+        for _ in 0..3 {
+            let calls = ["a"; 1_000].map(|word| server.call_async(add(word)));
+            assert!(calls.into_iter().all(|call| block_on(call).is_ok()));
+        }
+        readers.into_iter().for_each(|reader| assert_eq!(reader.join(), Some(Ok(3_000))));
+        // The first look, and then one in 25 milliseconds at most.
+        let most = READERS * (2 + usize::try_from(begin.elapsed().as_millis()).unwrap() / 25);
+        let looks = looks.load(Ordering::Relaxed);
+        assert!(looks <= most, "{READERS} have looked {looks} times in {:?}", begin.elapsed());
+    });
+}

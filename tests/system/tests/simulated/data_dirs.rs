@@ -1,0 +1,109 @@
+//! What happens to the directories of servers: they are emptied, copied, damaged.
+
+use std::path::Path;
+
+use quorate::Server;
+use quorate_simulator::os::{Process, fs};
+
+use crate::support::*;
+
+#[test]
+fn all_servers_log_that_a_copied_directory_runs_twice() {
+    simulate(|| {
+        let (addresses, logs) = (addresses::<4>(), <[Log; 4]>::default());
+        let initial_members = addresses.first_chunk::<3>().unwrap();
+        let builder = |number: usize| server(&addresses[number]).logger(logs[number].logger());
+        let builders = [0, 1, 2].map(|number| builder(number).cluster(initial_members));
+        let [one, _two, three] = start(builders).map(Result::unwrap);
+        one.call(add("a")).unwrap();
+        three.stop().unwrap();
+        files::copy(&directory(&addresses[2]), &directory(&addresses[3]));
+        let _duplicates = [2, 3].map(|number| builder(number).start(Words::default()).unwrap());
+        wait_until("the others name the server that runs twice", || {
+            // The message contains the address of n3, if it is known already.
+            logs[..2].iter().all(|log| log.count("runs twice: two processes connect with its id") > 0)
+        });
+        wait_until("both duplicates are told", || {
+            logs[2..].iter().all(|log| log.count("another process runs with the same id and data") > 0)
+        });
+        assert_eq!(one.call(add("a")).unwrap(), 2, "the others go on");
+    });
+}
+
+/// Two of three initial members lose their data, and are started with a list that does not name the third. That one still calls them.
+#[test]
+fn emptied_members_create_no_second_cluster_beside_a_survivor() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [one, two, _survivor] = cluster(&addresses);
+        drop((one, two));
+        let emptied = addresses.first_chunk::<2>().unwrap();
+        for address in emptied {
+            lose_directory(&directory(address));
+            sleep(MILLISECOND);
+        }
+        let again = start::<Words, 2>(emptied.each_ref().map(|address| server(address).cluster(emptied)));
+        let errors = again.map(|server| server.err().unwrap().to_string());
+        assert!(errors.iter().any(|error| error.contains("it seems that its data are lost")), "{errors:?}");
+    });
+}
+
+#[test]
+fn any_damage_to_the_identity_is_named_and_incarnations_are_optional() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let servers = cluster(&addresses);
+        // All of them have met.
+        assert_eq!(servers.each_ref().map(|server| server.call(add("a")).unwrap()), [1, 2]);
+        servers.into_iter().for_each(|server| server.stop().unwrap());
+        let start = || server(&addresses[0]).start(Words::default());
+        let own = |server: Server<Words>| (server.status().unwrap().core.id, server.addresses());
+        let before = own(start().unwrap());
+        let check = |path: &Path| match start() {
+            Ok(server) if path.ends_with("incarnations") => assert_eq!(own(server), before),
+            Ok(_) => panic!("the damage to {} was not noticed", path.display()),
+            Err(error) => assert!(error.to_string().contains(path.to_str().unwrap()), "{error}"),
+        };
+        for name in ["identity", "incarnations"] {
+            let path = directory(&addresses[0]).join(name);
+            let bytes = fs::read(&path).unwrap();
+            let length = if name == "identity" { bytes.len() / 2 } else { bytes.len() };
+            // The rest of a copy is zeros.
+            for at in (0..length.min(256)).chain([length - 1]) {
+                let mut damaged = bytes.clone();
+                damaged.iter_mut().skip(at).step_by(length).for_each(|byte| *byte ^= 1 << (at % 8));
+                files::write(&path, &damaged);
+                check(&path);
+            }
+            files::write(&path, &bytes[..bytes.len() / 2]);
+            check(&path);
+            files::write(&path, &bytes);
+        }
+        assert_eq!(own(start().unwrap()), before);
+        let path = directory(&addresses[0]).join("incarnations");
+        Process::current().machine().disk().make_unreadable(&path, 0).unwrap();
+        assert_eq!(own(start().unwrap()), before);
+    });
+}
+
+#[test]
+fn a_directory_that_cannot_be_used_is_named() {
+    simulate(|| {
+        files::write(Path::new("/file"), b"");
+        let error = start_error(lone_server_in(Path::new("/file/1")));
+        assert!(error.contains("/file") && error.contains("may write there"), "{error}");
+        // The log of a server that was removed from its directory, and of another one in its place.
+        let addresses = addresses::<2>();
+        let [own, other] = addresses.each_ref().map(|address| {
+            server(address).start(Words::default()).unwrap().stop().unwrap();
+            directory(address).join("log")
+        });
+        lose_directory(&own);
+        let error = start_error(server(&addresses[0]));
+        assert!(error.contains("its data are lost") && error.contains("`take_over`"), "{error}");
+        lose_directory(&own);
+        files::copy(&other, &own);
+        let error = start_error(server(&addresses[0]));
+        assert!(error.contains("its data are lost"), "{error}");
+    });
+}

@@ -1,0 +1,273 @@
+//! Replicas that differ are found and rebuilt, and equal ones raise no alarm.
+//!
+//! The states that must differ use the random order and hashes of the standard library, which no seed decides.
+
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
+
+use quorate::{
+    Group, NodeId, Replicated, Server,
+    admin::{Admin, Comparison},
+    typed::Digest,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::support::*;
+
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+struct Jobs {
+    waiting: HashMap<u64, HashSet<u64>>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Change {
+    Add(u64),
+    RemoveAny,
+    AddRandom,
+}
+
+impl Replicated for Jobs {
+    type Command = Change;
+    type Reply = ();
+
+    fn apply(&mut self, change: Change) {
+        match change {
+            Change::Add(count) => self.waiting.extend((0..count).map(|job| (job, (0..job % 9).collect()))),
+            Change::RemoveAny => {
+                let any = self.waiting.keys().next().copied();
+                self.waiting.retain(|job, _| Some(*job) != any);
+            }
+            Change::AddRandom => drop(self.waiting.insert(RandomState::new().hash_one(0), HashSet::new())),
+        }
+    }
+}
+
+/// The program after an update that has added a field, but no version.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct JobsWithLimit {
+    #[serde(flatten)]
+    jobs: Jobs,
+    #[serde(default)]
+    limit: u64,
+}
+
+impl Replicated for JobsWithLimit {
+    type Command = Change;
+    type Reply = ();
+
+    fn apply(&mut self, change: Change) {
+        self.jobs.apply(change);
+    }
+}
+
+/// A state that supplies no digest.
+#[derive(Clone, Serialize, Deserialize)]
+struct Opaque;
+
+impl Replicated for Opaque {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn digest(&self) -> Option<Digest> {
+        None
+    }
+}
+
+/// Draws a number when its time has run out.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Timer(Option<Duration>, u64);
+
+impl Replicated for Timer {
+    type Command = Duration;
+    type Reply = ();
+
+    fn apply(&mut self, time: Duration) {
+        self.0 = Some(time);
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.0 = self.0.map(|rest| rest.saturating_sub(passed));
+        if self.0.take_if(|rest| rest.is_zero()).is_some() {
+            self.1 = RandomState::new().hash_one(0);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.0
+    }
+}
+
+const OFTEN: Option<Duration> = Some(Duration::from_millis(100));
+
+/// Starts three servers that compare their replicas at this interval.
+fn comparing_cluster(interval: Option<Duration>) -> ([String; 3], [Server<Jobs>; 3], Admin) {
+    let addresses = addresses();
+    let (servers, admin) = (cluster_with(&addresses, |it| it.verify_interval = interval), admin(&addresses));
+    (addresses, servers, admin)
+}
+
+fn restart<R: Replicated + Default>(
+    old: &Server<Jobs>,
+    address: &str,
+    interval: Option<Duration>,
+) -> Server<R> {
+    old.stop().unwrap();
+    server(address).configure(|config| config.verify_interval = interval).start(R::default()).unwrap()
+}
+
+fn groups<R: Replicated>(servers: &[Server<Jobs>], name: &str, state: &R) -> Vec<Group<R>> {
+    servers.iter().map(|server| server.group(name).start(state.clone()).unwrap()).collect()
+}
+
+fn verify(admin: &Admin, group: &str) -> Comparison {
+    admin.verify().unwrap().into_iter().find(|comparison| comparison.group == group).unwrap()
+}
+
+fn state(replica: &Group<Jobs>) -> Jobs {
+    replica.read(Jobs::clone).unwrap()
+}
+
+fn states(comparison: &Comparison) -> Vec<Vec<u64>> {
+    comparison.states.iter().map(|servers| servers.iter().map(|server| server.0).collect()).collect()
+}
+
+fn has_alarm<R: Replicated>(server: &Server<R>) -> bool {
+    !server.server_status().differences.is_empty()
+}
+
+#[test]
+fn a_nondeterministic_timer_is_found_without_a_further_command() {
+    simulate(|| {
+        let (_, servers, _) = comparing_cluster(OFTEN);
+        groups(&servers, "timer", &Timer::default())[0].call(3 * SECOND).unwrap();
+        let begin = Instant::now();
+        wait_until("it is found", || servers.iter().all(has_alarm));
+        assert_between(begin.elapsed(), 3 * SECOND, 4 * SECOND);
+    });
+}
+
+#[test]
+fn a_dependence_on_hash_map_order_is_found_without_an_operator() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(OFTEN);
+        servers[0].call(Change::Add(1_000)).unwrap();
+        let before = verify(&admin, "main");
+        assert_eq!(states(&before), [[1, 2, 3]], "equal maps and sets in another order are equal");
+        assert!(!servers.iter().any(has_alarm));
+
+        (0..5).for_each(|_| servers[0].call(Change::RemoveAny).unwrap());
+        wait_until("all servers report it", || {
+            servers
+                .iter()
+                .all(|server| server.server_status().differences.iter().any(|it| it.states.len() == 3))
+        });
+        let report = servers[1].server_status();
+        let Comparison { equal_at, index, .. } = report.differences[0];
+        assert!(before.index <= equal_at && equal_at < index, "{before:?}, then {report:?}");
+        let entries = format!("{} to {index}", equal_at + 1);
+        let text = format!("the main group differ (n1 | n2 | n3) since an entry from {entries}");
+        assert!(report.conditions.iter().any(|it| it.message.contains(&text)), "{:?}", report.conditions);
+        assert!(report.events.iter().any(|it| it.kind == "warning" && it.text.contains("since an entry")));
+        let labels = format!(r#"group="main",servers="n1 | n2 | n3",entries="{entries}"}} 1"#);
+        assert_contains(&servers[1].metrics().render(), &labels);
+    });
+}
+
+#[test]
+fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
+    simulate(|| {
+        let ((addresses, servers, admin), name) = (comparing_cluster(None), "with \"quotes\"");
+        let named = groups(&servers, name, &Jobs::default());
+        servers[0].call(Change::AddRandom).unwrap();
+        named[0].call(Change::AddRandom).unwrap();
+        assert_eq!(states(&verify(&admin, "main")), [[1], [2], [3]]);
+        assert!(admin.group(name).verify().unwrap().differs());
+        wait_until("it is a metric", || servers[0].metrics().render().contains(r#"group="with \"quotes\"""#));
+        let chosen = [state(&servers[2]), state(&named[1])];
+
+        let rebuild =
+            |group: &str, server: &str, from: &str| admin.group(group).replica(server).rebuild_from(from);
+        assert_contains(&refusal(rebuild("main", "n1", "n1")), "from itself");
+        rebuild("main", "n1", "n3").wait(TIMEOUT).unwrap();
+        assert_eq!(states(&verify(&admin, "main")), [vec![1, 3], vec![2]]);
+        rebuild("main", "n2", &addresses[2]).wait(TIMEOUT).unwrap();
+        ["n1", "n3"].iter().for_each(|server| rebuild(name, server, "n2").wait(TIMEOUT).unwrap());
+        wait_until("the alarms end", || !servers.iter().any(has_alarm));
+
+        // The chosen replicas would draw other numbers if they applied their logs again.
+        let restarted = [1, 2, 0].map(|at| {
+            let server = restart::<Jobs>(&servers[at], &addresses[at], None);
+            assert_eq!([state(&server), state(&server.group(name).start(Jobs::default()).unwrap())], chosen);
+            server
+        });
+        restarted[2].call(Change::Add(3)).unwrap();
+        assert_eq!(["main", name].map(|group| states(&verify(&admin, group))), [[[1, 2, 3]]; 2]);
+    });
+}
+
+#[test]
+fn a_replica_continues_with_its_own_state_if_the_copy_fails() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(None);
+        let named = groups(&servers[..2], "jobs", &Jobs::default());
+        named[0].call(Change::AddRandom).unwrap();
+        let own = state(&named[0]);
+        let error = refusal(admin.group("jobs").replica("n1").rebuild_from("n3"));
+        assert!(error.contains("was not rebuilt") && error.contains("does not run the group"), "{error}");
+        named[0].call(Change::Add(0)).unwrap();
+        assert_eq!(state(&named[0]), own);
+    });
+}
+
+#[test]
+fn an_idle_group_is_compared_and_quiesces_again() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(Some(4 * SECOND));
+        let named = groups(&servers, "idle", &Jobs::default());
+        named[0].call(Change::AddRandom).unwrap();
+        let is_quiesced = || named.iter().all(|group| group.status().unwrap().is_quiesced);
+        wait_until("the group is quiesced", is_quiesced);
+        assert!(!servers.iter().any(has_alarm), "the group quiesces before it is due");
+        wait_until("it is found", || servers.iter().all(has_alarm));
+        assert_eq!(verify(&admin, "idle").states.len(), 3);
+        wait_until("the group is quiesced again", is_quiesced);
+    });
+}
+
+#[test]
+fn a_new_field_raises_no_alarm_during_a_rolling_update() {
+    simulate(|| {
+        let (addresses, servers, admin) = comparing_cluster(OFTEN);
+        servers[0].call(Change::Add(20)).unwrap();
+        let update = |at: usize| {
+            assert!(!has_alarm(&servers[at]));
+            let updated = restart::<JobsWithLimit>(&servers[at], &addresses[at], OFTEN);
+            updated.read(|_| ()).unwrap();
+            updated
+        };
+        let (third, comparison) = (update(2), verify(&admin, "main"));
+        assert_eq!(states(&comparison), [[1, 2]]);
+        assert_contains(&comparison.unchecked[&NodeId(3)], "another program");
+        let updated = [update(0), update(1), third];
+        assert_eq!(states(&verify(&admin, "main")), [[1, 2, 3]]);
+        let events = updated.iter().flat_map(|server| server.server_status().events);
+        assert_eq!(events.filter(|event| event.text.contains("differ")).count(), 0);
+    });
+}
+
+#[test]
+fn a_state_without_a_digest_is_reported_as_unchecked() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(None);
+        groups(&servers, "opaque", &Opaque)[0].call(()).unwrap();
+        let comparison = verify(&admin, "opaque");
+        assert!(comparison.states.is_empty() && comparison.unchecked.len() == 3, "{comparison}");
+        comparison.unchecked.values().for_each(|reason| assert_contains(reason, "no digest"));
+        assert_eq!(servers[0].server_status().replicas_without_digest, 1);
+    });
+}

@@ -1,0 +1,65 @@
+//! A backup saves the groups that work, and names the others.
+
+use quorate::recovery::Backup;
+
+use super::*;
+
+/// Takes a backup, which must be incomplete, and restores it. Returns the names of the missing groups, and the new server.
+fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Server<List>) {
+    let file = Path::new("/data/backup");
+    assert_refused(server.admin().backup(file), "is incomplete");
+    assert_refused(admin(&site.0[..3]).backup(file), "backup.incomplete is incomplete");
+    let restore = |backup: Backup| backup.restore(directory(&site.0[3]), |_| {});
+    let refused = restore(Backup::open(file).unwrap()).unwrap_err().to_string();
+    assert!(refused.contains("lacks groups") && refused.contains("has failed"), "{refused}");
+    let manifest = restore(Backup::open(file).unwrap().accept_loss()).unwrap();
+    (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
+}
+
+fn group(server: &Server<List>, name: &str) -> Group<List> {
+    server.group(name).start(BUGGY).unwrap()
+}
+
+#[test]
+fn a_named_group_that_has_failed_is_left_out() {
+    simulate_with_panics(|| {
+        let (site, servers) = Site::new([BUGGY; 3]);
+        let groups = servers.each_ref().map(|server| [group(server, "good"), group(server, "bad")]);
+        assert_eq!((servers[0].call(Push(7)), groups[0][0].call(Push(8))), (Ok(1), Ok(1)));
+        poison(&groups[0][1]);
+
+        let (missing, restored) = back_up_and_restore(&site, &servers[0]);
+        assert_eq!(missing, ["bad"]);
+        let states =
+            [numbers(&restored), numbers(&group(&restored, "good")), numbers(&group(&restored, "bad"))];
+        assert_eq!(states, [vec![7], vec![8], vec![]]);
+    });
+}
+
+#[test]
+fn the_named_groups_are_saved_although_the_main_group_has_failed() {
+    simulate_with_panics(|| {
+        let (site, servers) = Site::new([BUGGY; 3]);
+        let groups = servers.each_ref().map(|server| group(server, "good"));
+        assert_eq!(groups[0].call(Push(8)), Ok(1));
+        poison(&servers[0]);
+
+        let (missing, restored) = back_up_and_restore(&site, &servers[0]);
+        assert_eq!(missing, ["main"]);
+        assert_eq!([numbers(&restored), numbers(&group(&restored, "good"))], [vec![], vec![8]]);
+    });
+}
+
+#[test]
+fn backup_takes_a_failed_state_from_another_server() {
+    simulate_with_panics(|| {
+        let (site, servers) = Site::new([BUGGY, FIXED, FIXED]);
+        assert_eq!(servers[1].call(Push(POISON)), Ok(1));
+        failure_of(&servers[0]);
+
+        let file = Path::new("/data/backup");
+        servers[0].admin().backup(file).wait(TIMEOUT).unwrap();
+        Backup::open(file).unwrap().restore(directory(&site.0[3]), |_| {}).unwrap();
+        assert_eq!(numbers(&site.start(3, BUGGY)), [POISON]);
+    });
+}

@@ -1,0 +1,90 @@
+//! Failures of timers and migrations, and commands that a program cannot decode.
+
+use std::time::Duration;
+
+use super::*;
+
+/// A state whose timer and whose migration panic, unless the program is corrected.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Alarm<const VERSION: u32> {
+    is_set: bool,
+    has_rung: bool,
+    migrations: u32,
+    #[serde(skip)]
+    is_fixed: bool,
+}
+
+impl<const VERSION: u32> Replicated for Alarm<VERSION> {
+    type Command = bool;
+    type Reply = ();
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, is_set: bool) {
+        self.is_set = is_set;
+    }
+
+    fn advance_time(&mut self, _passed: Duration) {
+        self.has_rung |= self.is_set;
+        assert!(!self.is_set || self.is_fixed, "the alarm is broken");
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        assert!(self.migrations == 0, "even this may panic");
+        Some(Duration::from_millis(10))
+    }
+
+    fn begin_version(&mut self, _version: u32) {
+        self.migrations += 1;
+        assert!(self.is_fixed, "the migration is broken");
+    }
+}
+
+fn start<const VERSION: u32>(is_fixed: bool) -> Server<Alarm<VERSION>> {
+    lone_server().start(Alarm { is_fixed, ..Alarm::default() }).unwrap()
+}
+
+#[test]
+fn a_timer_cannot_be_skipped_and_a_corrected_program_continues() {
+    simulate_with_panics(|| {
+        let server = start::<1>(false);
+        server.call(true).unwrap();
+        let failure = failure_of(&server);
+        assert_eq!((failure.method, &failure.message[..]), (Method::AdvanceTime, "the alarm is broken"));
+        assert!(!failure.to_string().contains("skip"), "{failure}");
+        assert_refused(skip(&server, failure.index), "correct the program");
+        drop(server);
+        assert_eq!(start::<1>(true).read(|alarm| alarm.has_rung), Ok(true));
+    });
+}
+
+#[test]
+fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
+    simulate_with_panics(|| {
+        let server = start::<2>(false);
+        let failure = failure_of(&server);
+        assert_eq!((failure.method, server.state_version()), (Method::BeginVersion, 1));
+        assert_refused(skip(&server, failure.index), "correct the program");
+        drop(server);
+        let server = start::<2>(true);
+        server.call(false).unwrap();
+        assert_eq!((server.read(|alarm| alarm.migrations), server.state_version()), (Ok(1), 2));
+    });
+}
+
+#[test]
+fn undecodable_command_asks_for_an_update_of_the_program() {
+    simulate_with_panics(|| {
+        let server = lone_server().start(BUGGY).unwrap();
+        server.call(Push(1)).unwrap();
+        drop(server);
+        let older = lone_server().start(Words::default()).unwrap();
+        let failure = failure_of(&older);
+        assert_eq!(failure.cause, FailureCause::UnknownCommand);
+        assert!(failure.command.unwrap().starts_with("0x"));
+        assert!(older.server_status().conditions.iter().any(|it| it.message.contains("Update this server")));
+        // The command was acknowledged, although no state that is running contains it.
+        assert_refused(skip(&older, failure.index), "before it was restarted");
+        drop(older);
+        assert_eq!(numbers(&lone_server().start(BUGGY).unwrap()), [1]);
+    });
+}

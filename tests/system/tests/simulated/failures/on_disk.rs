@@ -1,0 +1,158 @@
+//! States on disk that panic or return errors.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use quorate::{
+    NodeId,
+    admin::ConditionKind::MembershipDelayed,
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
+};
+use quorate_simulator::os::fs;
+
+use super::*;
+
+/// `apply` returns an error for this number.
+const DUPLICATE: u64 = 1_000;
+
+/// `commit` returns an error while the rows contain this number.
+const DANGLING: u64 = 1_001;
+
+/// Rows in a file, which each commit replaces.
+struct Table<const BATCHES: bool> {
+    path: PathBuf,
+    rows: List,
+    metadata: BTreeMap<u32, Vec<u8>>,
+}
+
+impl<const BATCHES: bool> Table<BATCHES> {
+    fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        let path = directory.join("rows");
+        let (rows, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| typed::decode(&it))?;
+        Ok(Self { path, rows, metadata })
+    }
+}
+
+impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
+    type Command = Command;
+    type Reply = usize;
+    type View = Vec<u64>;
+    const BATCH_COMMITS: bool = BATCHES;
+
+    fn apply(&mut self, command: Command) -> Result<usize, DatabaseError> {
+        let rows = self.rows.apply(command);
+        if self.rows.numbers.contains(&DUPLICATE) { Err("UNIQUE constraint failed".into()) } else { Ok(rows) }
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<usize>, DatabaseError> {
+        if self.rows.numbers.contains(&DANGLING) {
+            return Err("FOREIGN KEY constraint failed".into());
+        }
+        self.metadata.insert(key, metadata.to_vec());
+        files::write(&self.path, &typed::encode(&(self.rows.clone(), self.metadata.clone()))?);
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        Ok(())
+    }
+
+    fn view(&self) -> Result<Vec<u64>, DatabaseError> {
+        Ok(self.rows.numbers.clone())
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        Err("these tests need no snapshot".into())
+    }
+}
+
+/// Has each of these numbers fail with its message, and skips it. The rows in between must survive that, and restarts.
+fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
+    let start = || lone_server().start(OnDisk::new(Table::<BATCHES>::open)).unwrap();
+    let (mut server, mut rows) = (start(), Vec::new());
+    for (row, (number, message)) in (1..).zip(failing) {
+        // With a leader and an open session, the next two commands keep their order.
+        server.call(Push(0)).unwrap();
+        let mut calls = [row, *number].map(|number| server.call_async(Push(number)));
+        rows.extend([0, row]);
+        assert_eq!(calls[0].wait(TIMEOUT), Ok(rows.len()), "even in the batch that fails");
+        let failure = failure_of(&server);
+        assert_eq!((failure.method, &failure.message[..]), (Method::Apply, *message));
+        assert!(!failure.to_string().contains("disk"), "{failure}");
+        server.group(format!("created while it is halted {row}")).start(()).unwrap();
+        // Neither the stop nor anything before it may commit the half-changed state.
+        server.stop().unwrap();
+        drop((calls, server));
+        server = start();
+        assert_eq!(failure_of(&server).index, failure.index);
+        assert_refused(skip(&server, failure.index - 1), "has applied index");
+        skip(&server, failure.index).wait(TIMEOUT).unwrap();
+        assert_eq!(read_when_healed(&server, Vec::clone), rows);
+        wait_until("the status shows that too", || server.status().unwrap().failure.is_none());
+    }
+    drop(server);
+    let server = start();
+    assert_eq!(read_when_healed(&server, Vec::clone), rows);
+    assert_eq!(server.groups().len(), failing.len());
+}
+
+#[test]
+fn errors_of_apply_and_commit_can_be_skipped() {
+    simulate_with_panics(|| {
+        rows_survive::<false>(&[
+            (POISON, "an unlucky number"),
+            (DUPLICATE, "UNIQUE constraint failed"),
+            (DANGLING, "FOREIGN KEY constraint failed"),
+        ]);
+    });
+}
+
+#[test]
+fn earlier_commands_of_a_failed_transaction_are_applied_again() {
+    simulate_with_panics(|| {
+        rows_survive::<true>(&[(POISON, "an unlucky number"), (DUPLICATE, "UNIQUE constraint failed")]);
+    });
+}
+
+#[test]
+fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
+    simulate_with_panics(|| {
+        let start_group = |server: &Server<List>| {
+            let group = server.group("rows").configure(|config| {
+                (config.node.compact_after_bytes, config.node.keep_entries) = (1, 0);
+                config.raft.max_log_bytes_in_memory = 0;
+            });
+            group.start(OnDisk::new(Table::<false>::open)).unwrap()
+        };
+        let (site, [first, second, third]) = Site::new([BUGGY; 3]);
+        let groups = [&first, &second, &third].map(start_group);
+        wait_until("the logs are compacted", || {
+            groups[0].call(Push(1)).unwrap();
+            groups.iter().all(|group| group.status().unwrap().counters.snapshots_made > 3)
+        });
+        groups[0].call(Push(POISON)).unwrap_err();
+        let index = groups.iter().map(|group| failure_of(group).index).max().unwrap();
+
+        drop(third);
+        let fourth = site.start(3, BUGGY);
+        let _waiting = start_group(&fourth);
+        drop(first.admin().remove(&site.0[2]));
+        wait_until("the main group has its new voter", || {
+            let voters = fourth.status().unwrap().core.membership.voters;
+            !voters.is_joint() && voters.nodes().count() == 3 && voters.contains(NodeId(4))
+        });
+        // The condition appears after ten seconds.
+        sleep(10 * SECOND);
+        wait_until("the status names the group that waits", || {
+            let all = [&first, &second].into_iter().flat_map(|server| server.server_status().conditions);
+            all.filter(|it| it.kind == MembershipDelayed).any(|it| it.message.contains("the group rows"))
+        });
+        // The skip waits neither for the lost replica nor for the one that has no state.
+        site.skip("rows", index).wait(TIMEOUT).unwrap();
+        drop(second);
+        assert_eq!(fourth.call(Push(1)), Ok(1));
+    });
+}

@@ -1,0 +1,99 @@
+//! The library copes with closures and states of its user that deadlock, hang or panic.
+
+use std::{panic, time::Duration};
+
+use quorate::{Replicated, node::StopReason, server::ServerError, typed::CallError};
+use serde::{Deserialize, Serialize};
+
+use crate::support::*;
+
+#[test]
+fn a_closure_that_waits_for_its_own_group_is_refused() {
+    simulate(|| {
+        let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
+        let [own, other] = ["own", "other"].map(|name| start_on(&server, name));
+        let inner = own.clone();
+        let results = own.read(move |_| {
+            let refused = [
+                inner.call(add("refused")),
+                inner.query(count("refused")),
+                inner.read(|_| 0),
+                inner.wait_until(|_| Some(0)),
+            ];
+            (refused, inner.call_async(add("sent")).wait(TIMEOUT), other.call(add("word")))
+        });
+        let (refused, sent, of_other) = results.unwrap();
+        assert_eq!(refused, [const { Err(CallError::WouldDeadlock { was_sent: false }) }; 4]);
+        assert_eq!((sent, of_other), (Err(CallError::WouldDeadlock { was_sent: true }), Ok(1)));
+        assert_eq!([own.call(add("refused")), own.call(add("sent"))], [Ok(1), Ok(2)]);
+    });
+}
+
+#[test]
+fn a_closure_does_not_wait_for_the_whole_server() {
+    simulate_with_panics(|| {
+        let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
+        let inner = server.clone();
+        let results = server.read(move |_| {
+            let waited = panic::catch_unwind(panic::AssertUnwindSafe(|| inner.wait()));
+            let started = inner.group("new").start(Words::default()).err();
+            (started, inner.admin().backup("/backup").wait(Duration::MAX), waited.is_err())
+        });
+        let (started, backup, has_panicked) = results.unwrap();
+        assert!(matches!(started, Some(ServerError::Config(text)) if text.contains("cannot start a group")));
+        assert!(has_panicked);
+        assert!(backup.unwrap_err().to_string().contains("return first"));
+    });
+}
+
+/// Stops a server with 30 groups that hang, this long after their start.
+fn stop_hanging_groups(pause: Duration) {
+    let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
+    let hold = Hold::new("slow");
+    let hang = |number| start_on(&server, &format!("g{number}")).query_async(count("slow"));
+    let _queries: Vec<_> = (0..30).map(hang).collect();
+    wait_until("all groups hang", || hold.calls() == 30);
+    sleep(pause);
+    // The groups share the ten seconds that a state gets to end.
+    let end = takes(10 * SECOND..10_100 * MILLISECOND, || server.stop());
+    assert!(matches!(end, Err(StopReason::Hung(_))));
+}
+
+#[test]
+fn a_stop_reports_groups_that_hang() {
+    simulate(|| stop_hanging_groups(SECOND));
+}
+
+#[test]
+fn a_stop_takes_no_longer_if_the_groups_have_just_started() {
+    simulate(|| stop_hanging_groups(Duration::ZERO));
+}
+
+/// A state whose `clone` panics if it contains `true`. A replica clones its initial state when it starts.
+#[derive(Serialize, Deserialize)]
+struct Brittle(bool);
+
+impl Clone for Brittle {
+    fn clone(&self) -> Self {
+        if self.0 { panic::resume_unwind(Box::new("a bug")) } else { Self(false) }
+    }
+}
+
+impl Replicated for Brittle {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+}
+
+#[test]
+fn failed_start_frees_the_port_and_the_directory() {
+    simulate(|| {
+        let [address] = addresses::<1>();
+        let start = |state| server(&address).start(state);
+        assert!(panic::catch_unwind(|| start(Brittle(true))).is_err());
+        let error = server(&address).advertise("localhost").start(Brittle(false)).unwrap_err();
+        assert!(error.to_string().contains("write it as host:port"), "{error}");
+        start(Brittle(false)).unwrap();
+    });
+}

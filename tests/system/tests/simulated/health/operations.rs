@@ -1,0 +1,91 @@
+//! Operations must not rely on a server that the status calls broken.
+
+use std::time::Duration;
+
+use quorate::admin::{AdminError, Operation};
+
+use super::*;
+use crate::simulated::failures::{BUGGY, FIXED, POISON, Push};
+
+#[track_caller]
+fn await_obstacle(operation: &mut Operation, words: &str) {
+    wait_until(&format!("the operation waits because of `{words}`"), || {
+        match operation.wait(Duration::ZERO) {
+            Err(AdminError::InProgress(obstacle)) => obstacle.contains(words),
+            end => panic!("{end:?}"),
+        }
+    });
+}
+
+#[test]
+fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
+    simulate_with_panics(|| {
+        let [first, second] = addresses();
+        let healthy = server(&first).start(FIXED).unwrap();
+        let broken = server(&second).join(&first).start(BUGGY).unwrap();
+        let orders = healthy.group("orders").start(FIXED).unwrap();
+        let _failing = broken.group("orders").start(BUGGY).unwrap();
+        let admin = admin(&[&first]);
+        admin.promote(&second).wait(TIMEOUT).unwrap();
+        let failed = "n2 says: cannot apply the log";
+
+        orders.call(Push(POISON)).unwrap();
+        await_health(&admin, None, &[failed]);
+        assert_refused(admin.group("orders").transfer("n2"), failed);
+        assert_refused(admin.remove("n1"), "the group orders would stop");
+        admin.demote("n2").wait(TIMEOUT).unwrap();
+        assert_refused(admin.replace("n1", "n2"), "n2 cannot replace n1");
+
+        healthy.call(Push(POISON)).unwrap();
+        await_health(&admin, Some(0), &["this replica of the main group has stopped applying"]);
+        assert_refused(admin.promote("n2"), failed);
+        assert_eq!(healthy.server_status().read_replicas, [NodeId(2)]);
+    });
+}
+
+#[test]
+fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
+    simulate_with_panics(|| {
+        let [first, second] = addresses();
+        let healthy = server(&first).start(FIXED).unwrap();
+        let orders = healthy.group("orders").start(FIXED).unwrap();
+        // The join cannot end before the group is started.
+        let new = server(&second).join(&first).start(FIXED).unwrap();
+        let mut replace = healthy.admin().replace("n1", "n2");
+        await_obstacle(&mut replace, "n2 says: the group orders must have a replica");
+        orders.call(Push(POISON)).unwrap();
+        let _failing = new.group("orders").start(BUGGY).unwrap();
+        await_obstacle(&mut replace, "n2 says: cannot apply the log");
+        healthy.admin().remove("n2").wait(TIMEOUT).unwrap();
+        assert_refused(replace, "n2 was removed from the cluster");
+        orders.call(Push(POISON)).unwrap();
+    });
+}
+
+#[test]
+fn l6_promotion_of_a_stalled_learner_waits_or_is_refused() {
+    simulate(|| {
+        let ([first], second, machine) = (addresses(), ON_MACHINES[1], machine(2));
+        let (voter, admin) = (server(&first).start(Words::default()).unwrap(), admin(&[&first, second]));
+        let learner = start_on_machine(&machine, |it| it.join(first).learner()).join().unwrap().unwrap();
+        wait_for_read_replica(&voter, second);
+        // The promotion cannot end before the learner has started this group too.
+        let _orders = start_on(&voter, "orders");
+        let mut promotion = voter.admin().promote("n2");
+        await_obstacle(&mut promotion, "n2 says: the group orders must have a replica");
+
+        machine.stall_disk(true);
+        await_obstacle(&mut promotion, "n2 says: the disk has finished no write");
+        voter.admin().demote("n2").wait(TIMEOUT).unwrap();
+        assert_refused(promotion, "another operation has demoted n2");
+        assert_refused(voter.admin().promote("n2"), "n2 cannot get a vote");
+        assert_eq!(voter.call(add("a")).unwrap(), 1);
+
+        machine.stall_disk(false);
+        let _copy = learner.run(|server| start_on(server, "orders"));
+        await_health(&admin, Some(0), &[]);
+        assert_refused(admin.replace("n1", "n9"), "no server n9 belongs to the cluster");
+        admin.replace("n1", "n2").wait(TIMEOUT).unwrap();
+        assert_eq!(learner.run(|server| server.call(add("a"))), Ok(2));
+    });
+}

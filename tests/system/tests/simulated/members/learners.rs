@@ -1,0 +1,126 @@
+//! Read replicas: servers that stay learners, and their promotion and demotion.
+
+use quorate::{
+    Consistency, Group, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
+    server::ServerError,
+};
+
+use super::voters;
+use crate::support::*;
+
+#[test]
+fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
+    simulate(|| {
+        let [first, second] = addresses();
+        let voter = start_one(server(&first));
+        let (admin, earlier) = (voter.admin(), start_on(&voter, "earlier"));
+        let replica = start_one(server(&second).join(&first).learner());
+        let groups = [Group::clone(&replica), start_on(&replica, "earlier"), start_on(&replica, "later")];
+        start_on(&voter, "later");
+        wait_for_read_replica(&voter, &second);
+        for group in &groups {
+            let changed = group.watch_async(count("a"), &0);
+            assert_eq!((group.call(add("a")), block_on(changed)), (Ok(1), Ok(1)));
+            for level in
+                [Consistency::Linearizable, Consistency::Lease, Consistency::Sequential, Consistency::Local]
+            {
+                assert_eq!(group.with_consistency(level).query(count("a")), Ok(1));
+            }
+            let core = group.status().expect("it has a replica").core;
+            assert_eq!(core.membership.learners, [core.id]);
+        }
+        assert_eq!(replica.server_status().main.role, ReplicaRole::Learner);
+        assert_eq!(voter.server_status().read_replicas, [NodeId(2)]);
+        assert_contains(&refusal(admin.group("main").transfer(&second)), "read replica");
+        assert_contains(&refusal(admin.group("later").replica(&first).move_to(&second)), "read replica");
+        assert_contains(&refusal(admin.demote(&first)), "last voter");
+        assert_contains(&refusal(admin.remove(&first)), "last member");
+        admin.balance_leaders().wait(TIMEOUT).unwrap();
+
+        drop((groups, replica));
+        assert_eq!((voter.call(add("a")), earlier.call(add("a"))), (Ok(2), Ok(2)));
+        admin.backup("/backup").wait(TIMEOUT).unwrap();
+        assert_contains(&refusal(admin.promote(&second)), "n2 does not answer");
+
+        let replica = start_one(server(&second));
+        assert_eq!((replica.query(count("a")), voters(&replica)), (Ok(2), 1));
+        admin.remove(&second).wait(TIMEOUT).unwrap();
+        assert!(matches!(replica.wait(), StopReason::Removed));
+    });
+}
+
+#[test]
+fn a_client_with_follower_reads_is_served_by_its_first_address() {
+    simulate(|| {
+        let [first, second] = addresses();
+        // The states differ only so that a reply tells which server has given it.
+        let named = |number| Words { counts: [("server".to_owned(), number)].into() };
+        let voter = server(&first).start(named(1)).unwrap();
+        let _replica = server(&second).join(&first).learner().start(named(2)).unwrap();
+        wait_for_read_replica(&voter, &second);
+        let [usual, following] = [(); 2].map(|()| client::<Words>(&[&second, &first]));
+        wait_until("reads go to the leader", || usual.query(count("server")) == Ok(1));
+        let following = following.with_follower_reads();
+        (0..20).for_each(|_| assert_eq!(following.query(count("server")), Ok(2)));
+    });
+}
+
+#[test]
+fn the_leader_is_demoted_and_promoted_again_with_its_groups() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let (servers, admin) = (cluster(&addresses), admin(&addresses));
+        let [old, next, last] = [0, 1, 2].map(|step| (leader(&servers) + step) % 3);
+        let _all = servers.each_ref().map(|server| start_on(server, "all"));
+        let one = servers.each_ref().map(|server| place_on(server, "one", &addresses[old..=old]));
+        one[old].call(add("a")).unwrap();
+
+        admin.demote(&addresses[old]).wait(TIMEOUT).unwrap();
+        assert_ne!(leader(&servers), old);
+        assert_eq!(one[old].query(count("a")).unwrap(), 1);
+        for name in ["all", "one"] {
+            let (id, members) =
+                (servers[old].server_status().id, admin.group(name).status().unwrap().members);
+            assert!(members.iter().any(|member| member.id == id && member.role == ReplicaRole::Learner));
+        }
+
+        servers[old].admin().promote(&addresses[old]).wait(TIMEOUT).unwrap();
+        servers[last].stop().unwrap();
+        assert_eq!(servers[next].call(add("a")).unwrap(), 1, "the promoted server is needed for this");
+        assert_contains(&refusal(servers[next].admin().demote(&addresses[old])), "would stop");
+    });
+}
+
+#[test]
+fn a_read_replica_stays_one_when_replaced_and_recovery_does_not_count_it() {
+    simulate(|| {
+        let [first, second, third] = &addresses();
+        let error = server(first).learner().start(Words::default()).unwrap_err();
+        assert!(matches!(error, ServerError::Config(text) if text.contains("a learner cannot create")));
+        let voter = start_one(server(first));
+        let wait_for = |node| {
+            wait_until("the new server has taken the place", || {
+                voter.server_status().read_replicas == [NodeId(node)] && voter.addresses().len() == 2
+            });
+            assert_eq!(voters(&voter), 1);
+        };
+        let replica = start_one(server(second).join(first).learner());
+        wait_for(2);
+
+        drop(replica);
+        lose_directory(&directory(second));
+        let _replica = start_one(server(second).join(first).take_over());
+        wait_for(3);
+
+        let replica = start_one(server(third).join(first).learner());
+        voter.admin().replace("n3", third).wait(TIMEOUT).unwrap();
+        wait_for(4);
+
+        replica.call(add("a")).unwrap();
+        drop((replica, voter));
+        let plan = RecoveryPlan::of([directory(third)]).unwrap();
+        assert_eq!(plan.groups()[0].missing, [NodeId(1)]);
+        plan.execute("/recovered", |_, _| ()).unwrap();
+        assert_eq!(start_one(server_in("/recovered".as_ref(), third).learner()).call(add("a")), Ok(2));
+    });
+}

@@ -1,0 +1,56 @@
+//! Servers whose data are damaged, and that repair them or take their own places.
+
+use std::path::Path;
+
+use crate::support::{
+    files::{damage_entry, edit, write},
+    *,
+};
+
+#[test]
+fn a_server_that_can_repair_its_data_keeps_its_id() {
+    simulate(|| {
+        let addresses = addresses();
+        let [_one, _two, three] = cluster(&addresses);
+        three.call(add("damaged")).unwrap();
+        let (before, path) = (three.status().unwrap().core.id, directory(&addresses[2]));
+        drop(three);
+        damage_entry(&path, "damaged");
+        edit(&path.join("identity"), |bytes| bytes[9] ^= 1);
+        let three = start_one(server(&addresses[2]));
+        assert_eq!((three.status().unwrap().core.id, three.query(count("damaged"))), (before, Ok(1)));
+    });
+}
+
+#[test]
+fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let mut servers = cluster(&addresses);
+        servers[0].call(add("a")).unwrap();
+        let [at, other] = [1, 2].map(|step| (leader(&servers) + step) % 3);
+        let damages: [fn(&Path); 2] = [
+            // The server cannot tell what it has lost.
+            |path| edit(&path.join("log/segment-0000000000000001"), |bytes| bytes.truncate(4096)),
+            |path| write(&path.join("identity"), b"?"),
+        ];
+        for (expected, damage) in (2..).zip(damages) {
+            let before = servers[at].status().unwrap().core.id;
+            servers[at].stop().unwrap();
+            damage(&directory(&addresses[at]));
+            let error = start_error(server(&addresses[at]));
+            assert!(error.contains("directory aside") && error.contains("`take_over`"), "{error}");
+            assert!(!error.contains("empty") && !error.contains("delete"), "{error}");
+            lose_directory(&directory(&addresses[at]));
+
+            servers[other].call(add("a")).unwrap();
+            servers[at] = start_one(server(&addresses[at]).join(&addresses[other]).take_over());
+            assert_eq!(servers[at].query(count("a")).unwrap(), expected);
+            assert_ne!(servers[at].status().unwrap().core.id, before, "it has forgotten its promises");
+            wait_until("the server is a voter in its own place", || {
+                let voters = servers[at].status().unwrap().core.membership.voters;
+                voters.nodes().count() == 3 && !voters.contains(before)
+            });
+        }
+    });
+}

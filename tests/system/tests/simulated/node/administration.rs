@@ -1,0 +1,190 @@
+//! Changes of the members and of the leader.
+
+use quorate::{
+    consensus::{ChangeError, ConfChange, Membership},
+    node::{MembershipError, StartError},
+};
+
+use super::*;
+
+const N4: NodeId = NodeId(4);
+
+#[track_caller]
+fn members(outcome: Outcome<Membership>) -> String {
+    assert!(matches!(outcome, Outcome::Applied(_)), "{outcome:?}");
+    outcome.applied().unwrap().to_string()
+}
+
+#[test]
+fn voter_is_added_and_the_leader_is_removed() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        nodes.apply(N1, "before");
+        nodes.start_node(N4);
+        assert_eq!(members(nodes.handle(N1).add_voter(N4, TIMEOUT)), "voters=[n1 n2 n3 n4]");
+        nodes.apply(N1, "between");
+        assert_eq!(members(nodes.handle(N1).remove(N1, TIMEOUT)), "voters=[n2 n3 n4]");
+        nodes.take(N1).stop().unwrap();
+        nodes.apply(nodes.leader(), "after");
+        assert_eq!(nodes.agree(), ["before", "between", "after"]);
+    });
+}
+
+/// In another library, a new voter counted towards the quorum at once, even if it was not running. Then nothing could
+/// be committed any more.
+#[test]
+fn e16_new_voter_that_does_not_run_blocks_no_commit() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        let handle = nodes.handle(N1);
+        let refused = takes(SECOND..SECOND + TICK, || handle.add_voter(N2, SECOND));
+        assert_eq!(
+            refusal(&refused),
+            Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
+        );
+        assert_eq!(handle.status().core.membership.to_string(), "voters=[n1] learners=[n2]");
+        assert_eq!(nodes.apply(N1, "x"), 1);
+        nodes.start_node(N2);
+        assert_eq!(members(handle.add_voter(N2, TIMEOUT)), "voters=[n1 n2]");
+    });
+}
+
+/// In another library, a change of membership waited for a follower that hung, and blocked the whole node.
+#[test]
+fn e17_follower_that_hangs_delays_no_change_of_membership() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        nodes.network.isolate(N3);
+        nodes.start_node(N4);
+        let change = || nodes.handle(N1).set_membership(&[N1, N2, N4], &[], TIMEOUT);
+        assert_eq!(members(takes(Duration::ZERO..3 * TICK, change)), "voters=[n1 n2 n4]");
+    });
+}
+
+/// In another library, a new voter that had caught up with a snapshot alone stayed a learner until the next write.
+#[test]
+fn j24_new_voter_catches_up_by_snapshot_alone() {
+    simulate(|| {
+        let options =
+            Options { compact_after_bytes: 1, keep_entries: 0, catch_up_log_bytes: 0, ..Options::default() };
+        let mut nodes = Nodes::start_with(1, |nodes| nodes.options = options);
+        members(nodes.handle(N1).add_learner(N2, TIMEOUT));
+        wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_made > 0);
+        nodes.start_node(N2);
+        assert_eq!(members(nodes.handle(N1).add_voter(N2, TIMEOUT)), "voters=[n1 n2]");
+        wait_until("it got a snapshot", || nodes.status(N2).counters.snapshots_restored > 0);
+    });
+}
+
+#[test]
+fn empty_change_succeeds_and_one_without_voters_is_refused() {
+    simulate(|| {
+        let nodes = Nodes::start(1);
+        let handle = nodes.handle(N1);
+        assert_eq!(members(handle.add_voter(N1, TIMEOUT)), "voters=[n1]");
+        assert_eq!(members(handle.remove(NodeId(9), TIMEOUT)), "voters=[n1]");
+        let refused = handle.set_membership(&[], &[], TIMEOUT);
+        assert_eq!(refusal(&refused), Some(RefusalReason::ConfChange(ChangeError::NoVoters.into())));
+    });
+}
+
+#[test]
+fn follower_refuses_a_change_of_membership_and_names_the_leader() {
+    simulate(|| {
+        let nodes = Nodes::start(3);
+        let handle = nodes.handle(N2);
+        for refused in
+            [outcome(handle.change_membership(ConfChange::leave_joint())), handle.remove(N1, TIMEOUT)]
+        {
+            let Outcome::NotAccepted(refusal) = refused else { panic!("a follower changed it") };
+            assert_eq!((refusal.reason, refusal.leader), (RefusalReason::NotLeader, Some(N1)));
+        }
+    });
+}
+
+#[test]
+fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        nodes.apply(N1, "before");
+        for id in [N2, N3] {
+            nodes.start_node(id);
+            members(nodes.handle(N1).add_voter(id, TIMEOUT));
+        }
+        nodes.agree();
+        drop(nodes.take(N1));
+        assert_eq!(nodes.status(nodes.leader()).core.membership.to_string(), "voters=[n1 n2 n3]");
+        assert_eq!(nodes.agree(), ["before"]);
+    });
+}
+
+/// Together with a node that lags behind, it could elect a leader without an acknowledged command.
+#[test]
+fn c17_a_node_that_lost_its_storage_does_not_start_on_a_network_in_memory() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        drop(nodes.take(N1));
+        let start = || {
+            let (disk, transport) = (Nodes::new(3).disk(N1), nodes.network.transport(N1));
+            Node::start(
+                Config::new(N1, 9),
+                Options::default(),
+                Journal::default(),
+                disk,
+                transport,
+                log::to_trace(),
+            )
+        };
+        assert!(matches!(start(), Err(StartError::StorageLost { node: N1 })));
+        nodes.network.forget(N1);
+        assert!(start().is_ok());
+    });
+}
+
+#[test]
+fn transfer_under_load_loses_no_acknowledged_command() {
+    simulate(|| {
+        let nodes = Nodes::start(3);
+        let handle = nodes.handle(N1);
+        let mut tickets: Vec<_> = (0..200).map(|_| handle.propose("x")).collect();
+        let transfer = handle.transfer_leader(N2);
+        tickets.extend((0..200).map(|_| handle.propose("x")));
+        assert_eq!((outcome(transfer), nodes.leader()), (Outcome::Applied(()), N2));
+        let outcomes: Vec<_> = tickets.into_iter().map(outcome).collect();
+        let applied = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Applied(_))).count();
+        let unknown = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Unknown(_))).count();
+        let lines = nodes.agree().len();
+        assert!((applied..=applied + unknown).contains(&lines), "{applied} and {unknown}, but {lines} lines");
+    });
+}
+
+#[test]
+fn command_is_not_overtaken_by_a_later_transfer_of_leadership() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate::node::Host::new(1).unwrap()));
+        for count in 1..=10 {
+            let leader = nodes.leader();
+            let handle = nodes.handle(leader);
+            let (command, transfer) = (handle.propose("x"), handle.transfer_leader(NodeId(leader.0 % 3 + 1)));
+            assert_eq!(
+                (outcome(command), outcome(transfer)),
+                (Outcome::Applied(count), Outcome::Applied(()))
+            );
+        }
+    });
+}
+
+#[test]
+fn leader_transfers_its_leadership_when_it_is_stopped() {
+    simulate(|| {
+        let mut nodes = Nodes::start(3);
+        nodes.apply(N1, "before");
+        let handle = nodes.handle(N1);
+        // An election would take ten ticks or more.
+        takes(Duration::ZERO..2 * TICK, || {
+            nodes.take(N1).stop().unwrap();
+            nodes.leader();
+        });
+        assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
+    });
+}

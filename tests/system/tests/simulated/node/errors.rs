@@ -1,0 +1,37 @@
+//! What a program prints if its `main` returns an error of the library.
+
+use std::error::Error;
+
+use quorate::{log::OpenError, transport::tcp::TcpOptions};
+
+use super::*;
+
+/// Returns what a program prints if its `main` returns `error`, without the "Error: " at the beginning.
+fn printed(error: impl Error + 'static) -> String {
+    let error: Box<dyn Error> = error.into();
+    format!("{error:?}")
+}
+
+/// Returns what a program prints if a node cannot start with this id and these options.
+fn of_start(id: NodeId, options: Options) -> String {
+    let (disk, transport) = (Nodes::new(1).disk(N1), MemNetwork::new().transport(N1));
+    let node = Node::start(Config::new(id, 1), options, Journal::default(), disk, transport, log::to_trace());
+    printed(node.unwrap_err())
+}
+
+#[test]
+fn main_prints_the_message_of_an_error() {
+    simulate(|| {
+        let options = Options { max_pending_requests: 0, ..Options::default() };
+        assert_eq!(of_start(N1, options), "max_pending_requests is 0: give it at least one");
+        let options = Options { request_timeout: Some(999 * MILLISECOND), ..Options::default() };
+        let advice =
+            "request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
+        assert_eq!(of_start(N1, options), advice);
+        assert_eq!(of_start(NodeId(0), Options::default()), "a node's id cannot be 0: number nodes from 1");
+        let error = OpenError::SegmentSize(1);
+        assert_eq!(printed(error), "segment_bytes is 1: it must be from 16 KiB to 32 GiB");
+        let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
+        assert_eq!(printed(options.validate().unwrap_err()), "max_connections is 0: give it at least one");
+    });
+}

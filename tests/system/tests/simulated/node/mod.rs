@@ -1,0 +1,33 @@
+//! Bare nodes with their threads, on a network in memory.
+
+mod administration;
+mod errors;
+mod host;
+mod leadership;
+mod pipeline;
+mod proposals;
+mod queries;
+mod shutdown;
+mod snapshots;
+mod tickets;
+mod typed;
+mod wakeups;
+
+use std::time::Duration;
+
+use quorate::{
+    NodeId,
+    consensus::{Config, LogIndex, MemStorage, StateRole},
+    node::{Node, Options, Outcome, RefusalReason, StopReason, UnknownReason},
+    transport::MemNetwork,
+};
+
+use crate::support::{nodes::*, *};
+
+/// The time of something that waits for no timer. It allows for a few looks by `eventually`.
+const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);
+
+fn refusal<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {
+    let Outcome::NotAccepted(refusal) = outcome else { return None };
+    Some(refusal.reason)
+}

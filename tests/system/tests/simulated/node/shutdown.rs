@@ -1,0 +1,136 @@
+//! However a node ends, no client goes on waiting.
+
+use quorate::{consensus::StorageError, node::Part, transport::Inbox as _};
+
+use super::*;
+
+const STOPPED: Option<RefusalReason> = Some(RefusalReason::Stopped);
+const UNKNOWN: Outcome<usize> = Outcome::Unknown(UnknownReason::Stopped);
+
+/// How long `Node::stop` waits for a thread that hangs.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[test]
+fn i3_stopped_node_answers_waiting_and_later_requests() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, |nodes| nodes.options.stop_transfer_ticks = 5);
+        nodes.network.isolate(N1);
+        let handle = nodes.handle(N1);
+        let (pending, query) = ([(); 100].map(|()| handle.propose("x")), handle.query(()));
+        sleep(MILLISECOND);
+        let queued = handle.propose("x");
+        // It waits for the outcomes for `stop_transfer_ticks`.
+        takes(4 * TICK..5 * TICK + MILLISECOND, || nodes.take(N1).stop().unwrap());
+        pending.into_iter().for_each(|ticket| assert_eq!(outcome(ticket), UNKNOWN));
+        assert_eq!([refusal(&outcome(queued)), refusal(&outcome(query))], [STOPPED; 2]);
+        assert_eq!(refusal(&outcome(handle.propose("too late"))), STOPPED);
+        assert_eq!(refusal(&outcome(handle.query(()))), STOPPED);
+        assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
+        // These calls do nothing now.
+        handle.campaign();
+        handle.report_unreachable(N2);
+        assert!(handle.status().to_string().contains("stopped"));
+    });
+}
+
+#[test]
+fn i3_state_machine_that_panics_stops_its_node_and_answers_all_requests() {
+    simulate_with_panics(|| {
+        let mut nodes = Nodes::start(1);
+        let handle = nodes.handle(N1);
+        nodes.apply(N1, "before");
+        let (fatal, behind) = (handle.propose("panic"), [(); 100].map(|()| handle.propose("behind")));
+        assert_eq!(outcome(fatal), UNKNOWN);
+        for outcome in behind.map(outcome) {
+            assert!(outcome == UNKNOWN || refusal(&outcome) == STOPPED, "{outcome:?}");
+        }
+        assert!(handle.stop_reason().is_some());
+        assert_eq!(refusal(&outcome(handle.propose("too late"))), STOPPED);
+        let reason = nodes.take(N1).stop().unwrap_err();
+        assert!(matches!(reason, StopReason::CommandPanicked { .. }), "{reason}");
+        let text = reason.to_string();
+        assert!(text.contains("the state machine panicked") && text.contains("it was told to"), "{text}");
+    });
+}
+
+#[test]
+fn i3_callback_may_panic_or_drop_the_node() {
+    simulate_with_panics(|| {
+        let mut nodes = Nodes::start(1);
+        nodes.handle(N1).propose("x").on_done(|_| panic!("a client's own mistake"));
+        assert_eq!(nodes.apply(N1, "y"), 2);
+
+        let (handle, node) = (nodes.handle(N1), nodes.take(N1));
+        handle.propose("z").on_done(move |_| drop(node));
+        let reason = takes(AT_ONCE, || eventually("it stops", || handle.stop_reason()));
+        assert!(matches!(reason, StopReason::Requested), "{reason}");
+    });
+}
+
+#[test]
+fn i3_storage_that_fails_stops_its_node_and_answers_all_requests() {
+    simulate_with_panics(|| {
+        let stop_reason = |fault: fn() -> StorageError| {
+            let mut nodes = Nodes::start_with(1, |nodes| nodes.has_writer = true);
+            nodes.disk(N1).fail_with(fault);
+            assert_eq!(outcome(nodes.handle(N1).propose("x")), UNKNOWN);
+            assert_eq!(refusal(&outcome(nodes.handle(N1).propose("too late"))), STOPPED);
+            nodes.take(N1).stop().unwrap_err()
+        };
+        let reason = stop_reason(|| StorageError::Io(std::io::Error::other("no space left")));
+        assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
+        let reason = stop_reason(|| panic!("the disk is on fire"));
+        assert!(matches!(reason, StopReason::Panicked { part: Part::Storage, .. }), "{reason}");
+    });
+}
+
+#[test]
+fn i6_dropped_node_is_stopped() {
+    simulate(|| {
+        let nodes = Nodes::start(1);
+        let handle = nodes.handle(N1);
+        takes(AT_ONCE, || drop(nodes));
+        assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
+    });
+}
+
+#[test]
+fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
+    simulate(|| {
+        for part in [Part::StateMachine, Part::Storage, Part::Loop] {
+            let mut nodes = Nodes::start_with(1, |nodes| {
+                (nodes.has_writer, nodes.options.stop_transfer_ticks) = (part != Part::Loop, 0);
+            });
+            let gate =
+                if part == Part::StateMachine { nodes.journal(N1).gate.clone() } else { nodes.disk(N1).gate };
+            gate.close();
+            let handle = nodes.handle(N1);
+            let first = handle.propose("x");
+            gate.wait_until_it_blocks();
+            let second = handle.propose("x");
+            let reason = takes(STOP_TIMEOUT..STOP_TIMEOUT + TICK, || nodes.take(N1).stop().unwrap_err());
+            assert!(matches!(reason, StopReason::Hung(hung) if hung == part), "{reason}");
+            assert_eq!(refusal(&outcome(handle.propose("too late"))), STOPPED);
+            if part == Part::Loop {
+                // The loop has the commands, so they get their outcomes only if it comes back.
+                gate.open();
+            }
+            let outcomes = takes(AT_ONCE, || [first, second].map(outcome));
+            assert!(part == Part::Loop || outcomes[0] == UNKNOWN, "{outcomes:?}");
+            gate.open();
+        }
+    });
+}
+
+#[test]
+fn stop_does_not_wait_for_the_end_of_a_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(1, |nodes| {
+            (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1000)
+        });
+        nodes.apply(N1, "endless snapshots");
+        nodes.apply(N1, &"x".repeat(2000));
+        wait_until("a snapshot is begun", || !nodes.journal(N1).snapshot_gate.threads().is_empty());
+        takes(AT_ONCE, || nodes.take(N1).stop().unwrap());
+    });
+}

@@ -1,0 +1,100 @@
+//! Logs that are compacted, and nodes that catch up by snapshot.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use quorate::{
+    consensus::{Envelope, Message, SnapshotStatus},
+    node::Handle,
+    transport::Inbox,
+};
+
+use super::*;
+
+fn short_log(nodes: &mut Nodes) {
+    (nodes.options.compact_after_bytes, nodes.options.keep_entries) = (400, 3);
+}
+
+/// Applies commands until node 1 has made three snapshots. Returns their number.
+fn apply_until_compacted(nodes: &Nodes) -> usize {
+    eventually("the log is compacted", || {
+        Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_made >= 3)
+    })
+}
+
+#[test]
+fn isolated_node_catches_up_by_snapshot() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, short_log);
+        nodes.apply(N1, "first");
+        nodes.network.isolate(N3);
+        (0..60).for_each(|_| _ = nodes.apply(N1, "x"));
+        let count = apply_until_compacted(&nodes);
+        nodes.network.heal_all();
+        assert_eq!(nodes.agree().len(), count);
+        sleep(TICK);
+        assert_eq!(nodes.status(N3).counters.snapshots_restored, 1);
+    });
+}
+
+/// Passes everything on to a node, except for the first snapshot.
+struct Forgetful(Handle<Journal>, AtomicBool);
+
+impl Inbox for Forgetful {
+    fn deliver(&self, envelope: Envelope) {
+        let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
+        if !is_snapshot || self.1.swap(true, Ordering::Relaxed) {
+            self.0.deliver(envelope);
+        }
+    }
+
+    fn report_unreachable(&self, _node: NodeId) {}
+    fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
+}
+
+/// The network once did not report a snapshot that had arrived. If the node lost it, for example because it was being
+/// stopped, its leader waited for ten election timeouts.
+#[test]
+fn lost_snapshot_is_sent_again_without_a_timeout() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| {
+            short_log(nodes);
+            nodes.options.catch_up_log_bytes = 0;
+        });
+        nodes.network.isolate(N3);
+        apply_until_compacted(&nodes);
+        nodes.network.attach(N3, Forgetful(nodes.handle(N3), AtomicBool::new(false)));
+        nodes.network.heal_all();
+        takes(TICK..4 * TICK, || nodes.agree());
+    });
+}
+
+#[test]
+fn restarted_node_begins_with_its_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, short_log);
+        let count = apply_until_compacted(&nodes);
+        [N1, N2, N3].into_iter().for_each(|id| nodes.take(id).stop().unwrap());
+        nodes.start_all();
+        assert_eq!(nodes.apply(nodes.leader(), "after"), count + 1);
+        assert_eq!(nodes.agree().len(), count + 1);
+    });
+}
+
+/// In another implementation, the thread that sends heartbeats and answers clients also created large snapshots.
+#[test]
+fn d16_node_works_on_while_it_makes_a_snapshot() {
+    simulate(|| {
+        let nodes = Nodes::start_with(1, short_log);
+        let gate = nodes.journal(N1).snapshot_gate.clone();
+        gate.close();
+        (1..=50).for_each(|count| assert_eq!(nodes.apply(N1, "x"), count));
+        gate.wait_until_it_blocks();
+        let ticks = nodes.status(N1).counters.ticks;
+        sleep(20 * TICK);
+        assert_eq!(takes(AT_ONCE, || nodes.apply(N1, "x")), 51);
+        let counters = nodes.status(N1).counters;
+        assert_eq!((counters.ticks - ticks, counters.snapshots_made), (20, 0));
+        gate.open();
+        wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_made > 0);
+    });
+}

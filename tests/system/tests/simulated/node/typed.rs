@@ -1,0 +1,173 @@
+//! Nodes that replicate a type of the user's own, also while they run different versions of it.
+
+use quorate::{
+    Consistency, Replicated,
+    typed::{EncodingError, Typed, encode},
+};
+use quorate_simulator::os::channel::unbounded;
+use serde::{Deserialize, Serialize};
+
+use super::*;
+
+/// The next version of [`Words`], which has one more command.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NewWords(Words);
+
+#[derive(Serialize, Deserialize)]
+enum NewCommand {
+    Add(String),
+    Count(String),
+    Panic,
+    Clear,
+}
+
+impl Replicated for NewWords {
+    type Command = NewCommand;
+    type Reply = u64;
+
+    fn apply(&mut self, command: NewCommand) -> u64 {
+        match command {
+            NewCommand::Add(word) => self.0.apply(add(&word)),
+            NewCommand::Count(word) => self.0.apply(count(&word)),
+            NewCommand::Panic => self.0.apply(Command::Panic),
+            NewCommand::Clear => {
+                self.0.counts.clear();
+                0
+            }
+        }
+    }
+}
+
+fn launch<R: Replicated + Default>(nodes: &Nodes, id: NodeId) -> Node<Typed<R>> {
+    nodes.launch(id, Typed::<R>::default())
+}
+
+fn elect<R: Replicated>(node: &Node<Typed<R>>) {
+    node.handle().campaign();
+    sleep(TICK);
+}
+
+fn launch_all(nodes: &Nodes) -> [Node<Typed<Words>>; 3] {
+    let all = [N1, N2, N3].map(|id| launch(nodes, id));
+    elect(&all[0]);
+    all
+}
+
+fn call<R: Replicated>(node: &Node<Typed<R>>, command: &R::Command) -> Outcome<R::Reply> {
+    outcome(node.handle().propose(encode(command).unwrap()))
+}
+
+fn read<R: Replicated>(node: &Node<Typed<R>>, consistency: Consistency) -> R {
+    let (sender, state) = unbounded();
+    drop(node.handle().query_at(Box::new(move |state: &R| drop(sender.send(state.clone()))), consistency));
+    state.recv_timeout(TIMEOUT).unwrap()
+}
+
+#[test]
+fn commands_and_reads_have_types_on_every_node() {
+    simulate(|| {
+        for (node, count) in launch_all(&Nodes::new(3)).iter().zip(1..) {
+            assert_eq!(call(node, &add("a")), Outcome::Applied(count));
+            for consistency in [Consistency::Linearizable, Consistency::Local] {
+                assert_eq!(read(node, consistency).counts["a"], count);
+            }
+        }
+    });
+}
+
+#[test]
+fn query_that_panics_does_not_stop_the_node() {
+    simulate_with_panics(|| {
+        let all = launch_all(&Nodes::new(3));
+        call(&all[0], &add("a")).applied().unwrap();
+        let query = all[0].handle().query_at(Box::new(|_| panic!("it was told to")), Consistency::Local);
+        assert_eq!(outcome(query), Outcome::Applied(()));
+        assert_eq!(read(&all[0], Consistency::Local).counts["a"], 1);
+    });
+}
+
+#[test]
+fn state_survives_snapshots_and_restarts() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        nodes.options = Options {
+            compact_after_bytes: 500,
+            keep_entries: 5,
+            catch_up_log_bytes: 0,
+            ..Options::default()
+        };
+        let [one, two, three] = launch_all(&nodes);
+        let mut expected = Words::default();
+        let mut fill = |count| {
+            for command in (0..count).map(|number| add(&format!("word {number}"))) {
+                assert_eq!(call(&one, &command), Outcome::Applied(expected.apply(command)));
+            }
+        };
+        fill(20);
+        three.stop().unwrap();
+        // Node 3 misses so much that the others no longer have it in their logs.
+        fill(80);
+        let three = launch::<Words>(&nodes, N3);
+        assert_eq!(read(&three, Consistency::Linearizable).counts, expected.counts);
+        wait_until("it has restored a snapshot", || three.handle().status().counters.snapshots_restored > 0);
+
+        [one, two, three].into_iter().for_each(|node| node.stop().unwrap());
+        for node in &launch_all(&nodes) {
+            assert_eq!(read(node, Consistency::Linearizable).counts, expected.counts);
+        }
+    });
+}
+
+#[test]
+fn leader_refuses_unknown_commands_from_clients_and_followers() {
+    simulate(|| {
+        let nodes = Nodes::new(3);
+        let ([leader, third], newer) =
+            ([N1, N3].map(|id| launch::<Words>(&nodes, id)), launch::<NewWords>(&nodes, N2));
+        elect(&leader);
+        assert_eq!(call(&leader, &add("a")), Outcome::Applied(1));
+
+        let clear = encode(&NewCommand::Clear).unwrap();
+        let alone = outcome(leader.handle().propose(clear.clone()));
+        let together = outcome(leader.handle().propose_all([encode(&add("a")).unwrap(), clear]));
+        assert_eq!([refusal(&alone), refusal(&together)], [Some(RefusalReason::UnknownCommand); 2]);
+        assert_eq!(refusal(&call(&newer, &NewCommand::Clear)), Some(RefusalReason::RefusedByLeader));
+
+        assert_eq!(call(&leader, &add("a")), Outcome::Applied(2), "only what is known was applied");
+        assert!(leader.handle().stop_reason().is_none() && third.handle().stop_reason().is_none());
+    });
+}
+
+#[test]
+fn node_stops_at_an_unknown_committed_command_until_it_is_updated() {
+    simulate(|| {
+        let nodes = Nodes::new(3);
+        let ([leader, _second], older) =
+            ([N1, N2].map(|id| launch::<NewWords>(&nodes, id)), launch::<Words>(&nodes, N3));
+        elect(&leader);
+        call(&leader, &NewCommand::Add("a".into())).applied().unwrap();
+        assert_eq!(read(&older, Consistency::Linearizable).counts["a"], 1);
+        assert_eq!(call(&leader, &NewCommand::Clear), Outcome::Applied(0));
+        assert_eq!(call(&leader, &NewCommand::Add("b".into())), Outcome::Applied(1));
+
+        let reason = eventually("the older node stops", || older.handle().stop_reason());
+        assert!(matches!(reason, StopReason::UnknownCommand { .. }), "{reason}");
+        assert!(older.stop().is_err());
+
+        let updated = launch::<NewWords>(&nodes, N3);
+        assert!(read(&updated, Consistency::Linearizable).0.counts.keys().eq(["b"]));
+    });
+}
+
+#[test]
+fn command_that_its_encoding_would_change_is_refused() {
+    /// A small `Long` would be decoded as a `Short`.
+    #[derive(Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Ambiguous {
+        Short(u8),
+        Long(u64),
+    }
+
+    assert!(matches!(encode(&Some(Ambiguous::Long(1))), Err(EncodingError::NotPreserved(_))));
+}

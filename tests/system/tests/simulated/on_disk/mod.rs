@@ -1,0 +1,291 @@
+//! Servers and groups whose states are durable by themselves.
+
+mod reads;
+
+use std::{
+    collections::BTreeMap,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    Group, GroupId, Replicated as _, Server, ServerBuilder,
+    recovery::{Backup, RecoveryPlan},
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
+};
+use quorate_simulator::os::{file_system, fs};
+
+use crate::support::{repeated::Repeated, *};
+
+/// [`Words`] in a file, which each sync replaces.
+struct Book {
+    path: PathBuf,
+    words: Words,
+    metadata: BTreeMap<u32, Vec<u8>>,
+}
+
+impl Book {
+    fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        let path = directory.join("words");
+        let (words, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| typed::decode(&it))?;
+        Ok(Self { path, words, metadata })
+    }
+}
+
+impl OnDiskStateMachine for Book {
+    type Command = Command;
+    type Reply = u64;
+    type View = Words;
+
+    fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
+        Ok(self.words.apply(command))
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
+        wait_until("the disk works again", || !files::exists(&self.path.with_file_name("hangs")));
+        self.metadata.insert(key, metadata.to_vec());
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        files::write(&self.path, &typed::encode(&(self.words.clone(), self.metadata.clone()))?);
+        Ok(())
+    }
+
+    fn view(&self) -> Result<Words, DatabaseError> {
+        Ok(self.words.clone())
+    }
+
+    fn query(words: &Words, command: &Command) -> Result<Option<u64>, DatabaseError> {
+        Ok(words.query(command))
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let words = typed::encode(&self.words)?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&words))))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut words = Vec::new();
+        snapshot.read_to_end(&mut words)?;
+        self.words = typed::decode(&words)?;
+        // A restore that fails leaves a file behind.
+        self.sync()?;
+        if self.words.counts.contains_key("illegible") { Err("a word is illegible".into()) } else { Ok(()) }
+    }
+}
+
+/// A server that syncs after every few commands, and then cuts its log.
+fn builder(address: &str) -> ServerBuilder<OnDisk<Book>> {
+    server(address).configure(|config| {
+        config.raft.max_log_bytes_in_memory = 1;
+        (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 0);
+    })
+}
+
+fn start(builder: ServerBuilder<OnDisk<Book>>) -> Server<OnDisk<Book>> {
+    builder.start(OnDisk::new(Book::open)).unwrap()
+}
+
+fn cluster(addresses: &[String; 3]) -> [Server<OnDisk<Book>>; 3] {
+    let servers = addresses.each_ref().map(|it| (builder(it).cluster(addresses), OnDisk::new(Book::open)));
+    start_with(servers).map(Result::unwrap)
+}
+
+fn group(server: &Server<OnDisk<Book>>, name: &str) -> Group<OnDisk<Book>> {
+    server.group(name).start(OnDisk::new(Book::open)).unwrap()
+}
+
+fn written(words: &Words) -> u64 {
+    words.counts["word"]
+}
+
+#[test]
+fn cluster_recovers_from_a_lost_majority() {
+    simulate(|| {
+        let (addresses, [new]) = (addresses::<3>(), addresses());
+        let path = |at: usize| directory(&addresses[at]);
+        let servers = cluster(&addresses);
+        let groups = servers.each_ref().map(|server| group(server, "early"));
+        let order = Repeated::send(&addresses, Some(secret()), GroupId::MAIN, &add("order"));
+        for count in 1..=100 {
+            assert_eq!(servers[0].call(add("word")).unwrap(), count);
+            assert_eq!(groups[1].call(add("word")).unwrap(), count);
+        }
+        // Both logs begin with receipts now. The next group commits nothing yet.
+        wait_until("the logs are cut", || {
+            let made = groups[2].status().map_or(0, |status| status.counters.snapshots_made);
+            made > 0 && servers[2].status().unwrap().counters.snapshots_made > 0
+        });
+        let late = servers.each_ref().map(|server| group(server, "late"));
+        assert_eq!(late[0].call(add("word")).unwrap(), 1);
+        // The survivor has everything.
+        assert_eq!(servers[2].read(written).unwrap() + groups[2].read(written).unwrap(), 200);
+        assert_eq!(late[2].read(written).unwrap(), 1);
+        servers.iter().for_each(|server| server.stop().unwrap());
+        lose_directory(&path(0));
+
+        let plan = RecoveryPlan::of([path(2)]).unwrap();
+        let text = plan.to_string();
+        assert!(text.contains("early") && text.contains("late") && !text.contains("damaged"), "{text}");
+        let (states, aside) = (path(2).join("states"), Path::new("/states"));
+        file_system().rename(&states, aside).unwrap();
+        let without_states = RecoveryPlan::of([path(2)]).unwrap();
+        let text = without_states.to_string();
+        let lost = text.lines().filter_map(|line| line.split_once(" is lost: its snapshot or the beginning"));
+        assert!(lost.map(|(group, _)| group).eq(["  ! the main group", "  ! the group early"]), "{text}");
+        assert!(without_states.has_loss(), "{text}");
+        file_system().rename(aside, &states).unwrap();
+        assert!(!plan.has_loss(), "{plan}");
+        plan.execute(directory(&new), |_, _| ()).unwrap();
+        let first = start(builder(&new));
+        assert_eq!(first.read(written).unwrap(), 100);
+        assert_eq!(first.addresses().len(), 1, "only itself is in the directory of servers");
+        let joined = start(builder(&addresses[0]).join(&new));
+        order.expect_first_reply(&[new.clone(), addresses[0].clone()], GroupId::MAIN);
+        for server in [&first, &joined] {
+            assert_eq!(server.read(written).unwrap(), 100);
+            // The server that has joined may have no replica of them yet.
+            assert_eq!(group(server, "early").call(count("word")).unwrap(), 100);
+            assert_eq!(group(server, "late").call(count("word")).unwrap(), 1);
+        }
+        wait_until("both vote", || first.status().unwrap().core.membership.voters.nodes().count() == 2);
+        first.stop().unwrap();
+        drop(first);
+        let again = start(builder(&new));
+        assert_eq!(again.addresses().len(), 2);
+        assert_eq!(again.call(add("word")).unwrap(), 101);
+        assert_eq!(group(&again, "early").call(add("word")).unwrap(), 101);
+    });
+}
+
+#[test]
+fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
+    simulate(|| {
+        let [old, first, second] = addresses();
+        let server = start(server(&old));
+        ["word", "damaged", "word"].iter().for_each(|word| assert!(server.call(add(word)).is_ok()));
+        drop(server);
+        files::damage_entry(&directory(&old), "damaged");
+        let plan = RecoveryPlan::of([directory(&old)]).unwrap().accept_loss();
+        plan.execute(directory(&first), |_, _| ()).unwrap();
+        let server = start(self::server(&first));
+        assert_eq!(server.call(add("word")).unwrap(), 3, "the state was synced when the server stopped");
+        assert_eq!(server.addresses().len(), 1);
+        let joined = start(self::server(&second).join(&first));
+        assert_eq!(joined.read(written).unwrap(), 3, "a new server gets the state, and not the log");
+    });
+}
+
+#[test]
+fn cluster_is_restored_from_a_backup() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let old = start(builder(&addresses[0]));
+        let orders = group(&old, "orders");
+        for count in 1..=100 {
+            assert_eq!(old.call(add("word")).unwrap(), count);
+            assert_eq!(orders.call(add("word")).unwrap(), count);
+        }
+        old.admin().backup("/backup").wait(TIMEOUT).unwrap();
+        Backup::open("/backup").unwrap().restore(directory(&addresses[1]), |_| {}).unwrap();
+        let new = start(builder(&addresses[1]));
+        assert_eq!(new.read(written).unwrap(), 100);
+        assert_eq!(group(&new, "orders").call(add("word")).unwrap(), 101);
+    });
+}
+
+#[test]
+fn a_state_on_disk_that_cannot_be_restored_gets_no_backup() {
+    simulate(|| {
+        let [address] = addresses();
+        let (file, server) = (Path::new("/backup"), start(builder(&address)));
+        server.call(add("illegible")).unwrap();
+        let error = server.admin().backup(file).wait(TIMEOUT).unwrap_err().to_string();
+        assert!(error.contains("a word is illegible"), "{error}");
+        assert!(!files::exists(file));
+        let states = directory(&address).join("states");
+        let is_own = |file: &PathBuf| file.starts_with(states.join("1-1"));
+        assert!(files::contents(&states).keys().all(is_own), "the restored copy was removed");
+        assert_eq!(server.call(add("illegible")), Ok(2));
+    });
+}
+
+/// Returns how often the word is in the file of the main state, as a power failure would leave it.
+fn synced(directory: &Path) -> Option<u64> {
+    Book::open(&directory.join("states/1-1")).unwrap().words.counts.get("word").copied()
+}
+
+#[test]
+fn a_state_on_disk_is_synced_a_second_after_a_command_but_not_a_read() {
+    simulate(|| {
+        let server = start(lone_server());
+        // The start has left something to sync too.
+        sleep(2 * SECOND);
+        for count in 1..=2 {
+            assert_eq!(server.call(add("word")), Ok(count));
+            // The node counts a second in ticks of 50 ms.
+            let is_synced = || synced(Path::new(LONE_DIRECTORY)) == Some(count);
+            becomes_true(950 * MILLISECOND..1_050 * MILLISECOND, "the state is synced", is_synced);
+        }
+        let file = Path::new(LONE_DIRECTORY).join("states/1-1/words");
+        file_system().remove(&file).unwrap();
+        server.read(written).unwrap();
+        // The leader writes its next timestamp five seconds after the command.
+        sleep(3 * SECOND);
+        assert!(!files::exists(&file), "reads cause no sync");
+    });
+}
+
+fn never_syncing(builder: ServerBuilder<OnDisk<Book>>) -> ServerBuilder<OnDisk<Book>> {
+    builder.configure(|config| config.node.overrides.sync_state_after = Duration::MAX)
+}
+
+#[test]
+fn a_state_on_disk_is_synced_when_its_server_stops() {
+    simulate(|| {
+        let server = start(never_syncing(lone_server()));
+        assert_eq!(server.call(add("word")), Ok(1));
+        assert_eq!(synced(Path::new(LONE_DIRECTORY)), None);
+        server.stop().unwrap();
+        assert_eq!(synced(Path::new(LONE_DIRECTORY)), Some(1));
+        assert_eq!(start(lone_server()).call(add("word")), Ok(2));
+    });
+}
+
+#[test]
+fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
+    simulate(|| {
+        let [address] = addresses();
+        let server = start(never_syncing(builder(&address)));
+        wait_until("the log is compacted", || {
+            server.call(add("word")).unwrap();
+            server.status().unwrap().counters.snapshots_made > 0
+        });
+        assert!(synced(&directory(&address)).is_some());
+    });
+}
+
+#[test]
+fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        assert_eq!(servers[0].call(add("word")), Ok(1));
+        servers[0].admin().group("main").transfer(&addresses[0]).wait(TIMEOUT).unwrap();
+        let hangs = directory(&addresses[0]).join("states/1-1/hangs");
+        files::write(&hangs, b"");
+        let mut call = servers[0].call_async(add("word"));
+        // The leader waits for five election timeouts.
+        let has_moved = || servers[1..].iter().any(leads);
+        becomes_true(2_500 * MILLISECOND..2_650 * MILLISECOND, "another server leads", has_moved);
+        assert_eq!(servers[1].call(add("other")), Ok(1));
+        file_system().remove(&hangs).unwrap();
+        assert_eq!(call.wait(TIMEOUT), Ok(2));
+    });
+}

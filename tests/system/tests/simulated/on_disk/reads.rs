@@ -1,0 +1,78 @@
+//! Slow reads run in the background, for states on disk and in memory.
+
+use quorate::typed::State;
+use quorate_simulator::os;
+
+use super::*;
+
+/// Like [`written`], but waits while the word `slow` is held.
+fn written_slowly(words: &Words) -> u64 {
+    words.query(&count("slow"));
+    written(words)
+}
+
+/// Blocks a closure on the server and a query of a client, and writes meanwhile.
+fn writes_do_not_wait_for_reads<S>(local: &Group<S>, remote: &Group<S>)
+where
+    S: State<Command = Command, Reply = u64, View = Words>,
+{
+    assert_eq!(remote.call(add("word")), Ok(1));
+    let hold = Hold::new("slow");
+    let (mut closure, mut query) = (local.read_async(written_slowly), remote.query_async(count("slow")));
+    wait_until("both have begun", || hold.calls() == 2);
+    for expected in 2..=20 {
+        assert_eq!(remote.call(add("word")), Ok(expected));
+        assert_eq!(local.read(written), Ok(expected), "a later read sees the write");
+    }
+    assert_eq!(hold.calls(), 2, "the query was not repeated");
+    drop(hold);
+    assert_eq!(closure.wait(TIMEOUT), Ok(1), "the view has not changed");
+    assert_eq!(query.wait(TIMEOUT), Ok(0));
+}
+
+#[test]
+fn writes_do_not_wait_for_reads_of_a_state_on_disk() {
+    simulate(|| {
+        let [address] = addresses();
+        writes_do_not_wait_for_reads(&start(builder(&address)), &client::<OnDisk<Book>>(&[&address]));
+    });
+}
+
+#[test]
+fn writes_do_not_wait_for_background_reads_of_a_state_in_memory() {
+    simulate(|| {
+        let [address] = addresses();
+        let server = server(&address).start(Words::default()).unwrap();
+        let client = client::<Words>(&[address]);
+        writes_do_not_wait_for_reads(&server.with_background_reads(), &client.with_background_reads());
+    });
+}
+
+#[test]
+fn reads_take_their_views_when_one_of_sixteen_threads_is_free() {
+    simulate(|| {
+        let server = start(lone_server());
+        assert_eq!(server.call(add("word")), Ok(1));
+        let hold = Hold::new("slow");
+        let mut reads: Vec<_> = (0..40).map(|_| server.read_async(written_slowly)).collect();
+        wait_until("sixteen reads have begun", || hold.calls() == 16);
+        wait_until("all reads have reached the state", || server.status().unwrap().waiting_queries == 0);
+        assert_eq!(server.call(add("word")), Ok(2));
+        assert_eq!(hold.calls(), 16);
+        drop(hold);
+        // The last one comes first, because a read must not depend on its caller waiting for it.
+        let seen: Vec<_> = reads.iter_mut().rev().map(|read| read.wait(TIMEOUT).unwrap()).collect();
+        assert_eq!(seen.iter().filter(|count| **count == 1).count(), 16, "{seen:?}");
+    });
+}
+
+#[test]
+fn a_read_that_panics_in_the_background_ends_only_itself() {
+    simulate_with_panics(|| {
+        let server = start(lone_server());
+        let reader = server.clone();
+        assert!(os::spawn("reader", move || reader.read(written)).join().is_none(), "there is no such word");
+        assert_eq!(server.call(add("word")), Ok(1));
+        assert_eq!(server.read(written), Ok(1));
+    });
+}

@@ -1,0 +1,115 @@
+//! Clients and servers whose programs differ.
+
+use std::marker::PhantomData;
+
+use quorate::{Group, node::RefusalReason::UnknownCommand, typed::CallError};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::*;
+
+/// Counts its commands, whatever they are.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(bound = "")]
+struct Counter<C>(u64, PhantomData<fn(C)>);
+
+impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C> {
+    type Command = C;
+    type Reply = u64;
+
+    fn apply(&mut self, _command: C) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+
+    fn query(&self, _command: &C) -> Option<u64> {
+        Some(self.0)
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+enum Old {
+    #[default]
+    Count,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+enum New {
+    #[default]
+    Count,
+    Erase,
+}
+
+#[test]
+fn a_client_that_is_updated_first_waits_for_the_servers() {
+    simulate(|| {
+        let addresses = addresses::<1>();
+        let old = server(&addresses[0]).start(Counter::<Old>::default()).unwrap();
+        let client = client::<Counter<New>>(&addresses);
+        assert_eq!(client.call(New::Count), Ok(1));
+        let impatient = client.with_timeout(SECOND);
+        for request in [Group::call, Group::query] {
+            let error = takes(SECOND..SECOND + MILLISECOND, || request(&impatient, New::Erase)).unwrap_err();
+            assert!(matches!(error, CallError::NotAccepted(it) if it.reason == UnknownCommand));
+            assert!(error.to_string().contains("update the program on all"), "{error}");
+        }
+
+        let (mut call, mut query) = (client.call_async(New::Erase), client.query_async(New::Erase));
+        assert!(call.wait(SECOND).is_err() && query.wait(SECOND).is_err());
+        old.stop().unwrap();
+        let _new = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
+        assert_eq!((call.wait(TIMEOUT), query.wait(TIMEOUT)), (Ok(2), Ok(2)));
+    });
+}
+
+#[test]
+fn a_report_shows_the_version_that_each_server_knows() {
+    simulate(|| {
+        let addresses = addresses();
+        let [first, second, _third] = start_version_1(&addresses);
+        first.stop().unwrap();
+        let first = server(&addresses[0]).start(version_3::Points::default()).unwrap();
+        let versions = [first.server_status(), second.server_status()]
+            .map(|report| (report.main.state_version, report.main.known_state_version));
+        assert_eq!(versions, [(1, 3), (1, 1)]);
+    });
+}
+
+#[test]
+fn old_program_stops_at_the_version_switch_and_loses_nothing() {
+    simulate(|| {
+        let old = || lone_server().start(version_1::Points::default()).unwrap();
+        let new = || lone_server().start(version_2::Points::default()).unwrap();
+        assert_eq!(old().call(version_1::Command::Buy { cents: 150 }), Ok(1));
+        let server = new();
+        wait_until("version 2 has begun", || server.state_version() == 2);
+        assert_eq!(server.call(version_2::Command::Buy { cents: 150 }), Ok(3));
+        drop(server);
+
+        // The search for a call that ends the process would blame one at the fourth start.
+        for _ in 0..5 {
+            let server = old();
+            let reason = eventually("the old program stops", || server.stop_reason()).to_string();
+            assert!(reason.contains("start a program that supports version 2"), "{reason}");
+        }
+        assert_eq!(new().call(version_2::Command::Buy { cents: 150 }), Ok(5));
+    });
+}
+
+#[test]
+fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
+    simulate(|| {
+        let builder = lone_server().configure(|config| config.node.compact_after_bytes = 1_000);
+        let server = builder.start(version_2::Points::default()).unwrap();
+        wait_until("version 2 has begun", || server.state_version() == 2);
+        // The next snapshot may have begun before the switch.
+        let enough = server.status().unwrap().counters.snapshots_made + 2;
+        wait_until("a snapshot has version 2", || {
+            server.call(version_2::Command::Buy { cents: 150 }).unwrap();
+            server.status().unwrap().counters.snapshots_made >= enough
+        });
+        drop(server);
+
+        let error = lone_server().start(version_1::Points::default()).unwrap_err();
+        assert!(matches!(error, ServerError::ProgramTooOld(_)), "{error}");
+    });
+}

@@ -1,0 +1,169 @@
+//! Whole clusters on a network that fails.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{Shutdown, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use quorate::{
+    consensus::{Config, Membership},
+    log::{DiskLog, DiskOptions},
+    node::Options,
+};
+use quorate_simulator::os::{self, net::TcpStream};
+
+use super::*;
+
+#[test]
+fn three_nodes_elect_a_leader_and_replicate() {
+    for tcp in [defaults(), secured()] {
+        simulate(|| {
+            let (nodes, leader) = over_tcp(&tcp, |_| {});
+            let commands = [0, 1, 100, 10_000, 1_000_000].map(|size| "x".repeat(size));
+            commands.iter().for_each(|command| _ = nodes.apply(leader, command));
+            assert!(nodes.agree() == commands);
+            let transport = &nodes.sites[&leader].transport;
+            let has_sent =
+                |peer: &NodeId| PeerStatistics::of(&transport.metrics(), *peer).unwrap().messages_sent > 0;
+            assert_eq!(transport.connected_peers().into_iter().filter(has_sent).count(), 2);
+        });
+    }
+}
+
+#[test]
+fn isolated_leader_is_replaced_and_follows_when_it_is_back() {
+    simulate(|| {
+        let (nodes, leader) = over_tcp(&defaults(), |_| {});
+        set_cut_off(leader, true);
+        nodes.apply(nodes.leader_without(leader), "without it");
+        set_cut_off(leader, false);
+        assert_eq!(nodes.agree(), ["without it"]);
+        nodes.apply_everywhere("with it");
+    });
+}
+
+#[test]
+fn leader_with_silent_connections_is_replaced() {
+    simulate(|| {
+        let (nodes, leader) = over_tcp(&defaults(), |_| {});
+        around(leader).for_each(|(from, to)| os().block(from, to));
+        let is_connected = |site: &Site| site.transport.connected_peers().contains(&leader);
+        // The last answer to a ping has come up to a third of the timeout before.
+        becomes_true(2 * SECOND..3 * SECOND + TICK, "the others give up", || {
+            !nodes.sites.values().any(is_connected)
+        });
+        nodes.leader_without(leader);
+        os().unblock_all();
+        nodes.apply_everywhere("moving again");
+    });
+}
+
+/// Passes connections on to `target`, and flips a bit in as many pieces after the hello as `damage` says. Returns its address.
+fn relay(target: SocketAddr, damage: Arc<AtomicU32>) -> String {
+    let pump = |mut from: &TcpStream, mut to: &TcpStream, damage: &AtomicU32| {
+        let (mut piece, mut passed) = (vec![0; 32 << 10], 0);
+        while let Ok(count @ 1..) = from.read(&mut piece) {
+            // A longer length in the header of a frame would be noticed only when that many bytes have come.
+            let take = |left: u32| left.checked_sub(1).filter(|_| passed >= 64 && count > 9);
+            if damage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                piece[count - 1] ^= 0x10;
+            }
+            passed += count;
+            let _sent = to.write_all(&piece[..count]);
+        }
+        let _closed = to.shutdown(Shutdown::Both);
+    };
+    let [address] = addresses();
+    let listener = TcpListener::bind(&address).unwrap();
+    os::spawn("relay", move || {
+        while let Ok((caller, _)) = listener.accept() {
+            let Ok(called) = TcpStream::connect_timeout(&target, SECOND) else { continue };
+            let (there, damage) = (Arc::new((caller, called)), Arc::clone(&damage));
+            let back = Arc::clone(&there);
+            os::spawn("there", move || pump(&there.0, &there.1, &damage));
+            os::spawn("back", move || pump(&back.1, &back.0, &AtomicU32::new(0)));
+        }
+    });
+    address
+}
+
+#[test]
+fn bytes_that_are_changed_in_flight_reach_no_node() {
+    for tcp in [defaults(), secured()] {
+        simulate(|| {
+            let (nodes, _) = over_tcp(&tcp, |_| {});
+            let damage = [(); 3].map(|()| Arc::new(AtomicU32::new(0)));
+            for ((id, target), damage) in nodes.sites.iter().zip(&damage) {
+                let (id, relay) = (*id, relay(target.transport.local_address(), Arc::clone(damage)));
+                for (site, relay) in nodes.sites.values().zip(std::iter::repeat(relay)) {
+                    site.run(move |site| site.transport.set_peer(id, relay));
+                }
+            }
+            nodes.apply_everywhere("undamaged");
+            damage.iter().for_each(|left| left.store(6, Ordering::Relaxed));
+            let command = "x".repeat(1000);
+            (0..20).for_each(|_| nodes.apply_everywhere(&command));
+            wait_until("the damage is done", || damage.iter().all(|left| left.load(Ordering::Relaxed) == 0));
+            nodes.apply_everywhere("undamaged");
+            assert!(nodes.agree().iter().all(|line| *line == command || line == "undamaged"));
+            assert!(
+                nodes
+                    .sites
+                    .values()
+                    .all(|site| TransportStatistics::of(&site.transport.metrics()).malformed > 0)
+            );
+        });
+    }
+}
+
+#[test]
+fn slow_and_broken_connections_only_cost_time() {
+    simulate(|| {
+        let (nodes, _) = over_tcp(&defaults(), |_| {});
+        os().set_default_link(Link {
+            min_latency: 3 * MILLISECOND,
+            max_latency: 6 * MILLISECOND,
+            ..Link::default()
+        });
+        for (one, other) in [(N1, N2), (N1, N3), (N2, N3)].repeat(2) {
+            os().reset_connections(host(one), host(other));
+            nodes.apply_everywhere("slowly");
+        }
+    });
+}
+
+/// The nodes are started as in the page `nodes` of the guide.
+#[test]
+fn node_that_starts_without_members_can_be_added() {
+    simulate(|| {
+        let start = |number: u8, members: Membership| {
+            Site::start(&machine(number), number.into(), &defaults(), None).run(move |site| {
+                let (id, small) = (
+                    NodeId(number.into()),
+                    DiskOptions { segment_bytes: 64 << 10, ..DiskOptions::default() },
+                );
+                let log = DiskLog::open("/data", small, log::to_trace()).unwrap();
+                let (storage, sender) =
+                    (log.group(GroupId::DEFAULT, id, members).unwrap(), site.transport.sender());
+                let (config, state) = (Config::new(id, id.0), Journal::default());
+                let node = site
+                    .host
+                    .start(config, Options::default(), state, storage, sender, log::to_trace())
+                    .unwrap();
+                site.transport.attach(node.handle());
+                (node, site)
+            })
+        };
+        let (first, second) = (start(1, Membership::of_voters([N1])), start(2, Membership::default()));
+        sleep(2 * SECOND);
+        let both = Membership::of_voters([N1, N2]);
+        assert_eq!(first.0.handle().set_membership(&[N1, N2], &[], SECOND).applied().unwrap(), both);
+        within(SECOND, "the new node knows", || {
+            (second.0.handle().status().core.membership == both).then_some(())
+        });
+    });
+}

@@ -1,0 +1,211 @@
+//! Peers that come, go, move and fail, and what is queued for them.
+
+use super::*;
+
+#[test]
+fn messages_arrive_whole_and_in_order() {
+    simulate(|| {
+        os().set_default_link(Link { min_latency: MILLISECOND, max_latency: MILLISECOND, ..Link::default() });
+        let (one, two) = Endpoint::pair(&defaults());
+        let message = |number: u64| match number % 3 {
+            0 => append(1, 2, number % 7, 10_000),
+            _ => notice(1, 2, number),
+        };
+        let sent: Vec<_> = (0..200).map(message).collect();
+        sent.chunks(17).for_each(|some| one.send_all(some.to_vec()));
+        assert!(lanes(&two.receive(200)) == lanes(&sent));
+        let (sender, receiver) = (one.peer(2), two.peer(1));
+        assert_eq!((sender.messages_sent, receiver.messages_received), (200, 200));
+        assert!(receiver.bytes_received > 100_000 && sender.bytes_sent >= receiver.bytes_received);
+
+        let (near, _far) = apart(defaults(), defaults());
+        let round_trip = eventually("the round trip is known", || near.peer(2).round_trip);
+        assert!((2 * MILLISECOND..3 * MILLISECOND).contains(&round_trip), "{round_trip:?}");
+    });
+}
+
+#[test]
+fn full_queue_drops_the_oldest_messages_and_reports_it() {
+    simulate(|| {
+        const QUEUE_MESSAGES_MAX: u64 = 4_096;
+        let (one, two) = apart(TcpOptions { max_queue_bytes: 1 << 20, ..defaults() }, defaults());
+        stall();
+        wait_until("the queue is full", || {
+            one.send(append(1, 2, 1, 100 << 10));
+            one.peer(2).dropped("queue_full") > 0
+        });
+        assert_eq!(one.peer(2).queue_messages, 10);
+        let notices: Vec<_> = (0..QUEUE_MESSAGES_MAX + 10).map(|number| notice(1, 2, number)).collect();
+        notices.iter().for_each(|notice| one.send(notice.clone()));
+        assert_eq!(one.peer(2).queue_messages, 10 + QUEUE_MESSAGES_MAX);
+        assert!(one.record(|record| record.unreachable.contains(&N2)));
+        os().unblock_all();
+        sleep(TICK);
+        assert!(lanes(&two.messages()).1.into_iter().eq(&notices[10..]));
+    });
+}
+
+/// Some messages are written, one of them in part, and the others wait. With a secret, the rest is already encrypted.
+#[test]
+fn messages_for_a_full_connection_arrive_later_whole_and_in_order() {
+    for tcp in [defaults(), secured()] {
+        simulate(|| {
+            let (one, two) = apart(tcp.clone(), tcp.clone());
+            stall();
+            let pair =
+                |number: u16| [append(1, 2, 3, 5_000 + usize::from(number)), notice(1, 2, number.into())];
+            let sent: Vec<_> = (0..100).flat_map(pair).collect();
+            sent.chunks(2).for_each(|pair| one.send_all(pair.to_vec()));
+            sleep(TICK);
+            assert!(one.peer(2).queue_messages > 20);
+            os().unblock_all();
+            assert!(lanes(&two.receive(sent.len())) == lanes(&sent));
+            assert_eq!((one.peer(2).connections, one.peer(2).dropped("queue_full")), (1, 0));
+        });
+    }
+}
+
+#[test]
+fn queue_is_bounded_in_bytes_too() {
+    simulate(|| {
+        let one = Endpoint::new(1, TcpOptions { max_queue_bytes: 100_000, ..defaults() });
+        // The handshake with this listener does not end.
+        let listener = TcpListener::bind(ANY_PORT).unwrap();
+        one.transport.set_peer(N2, listener.local_addr().unwrap().to_string());
+        let _caller = listener.accept().unwrap();
+        (0..5).for_each(|_| one.send(append(1, 2, 1, 30_000)));
+        let peer = one.peer(2);
+        assert_eq!((peer.queue_messages, peer.dropped("queue_full")), (3, 2));
+        assert!(peer.queue_bytes <= 100_000);
+        // A message that is larger than the limit stays, alone.
+        one.send(append(1, 2, 1, 200_000));
+        assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped("queue_full")), (1, 5));
+    });
+}
+
+#[test]
+fn message_that_is_too_large_for_the_peer_is_dropped_alone() {
+    simulate(|| {
+        let (one, two) = apart(defaults(), TcpOptions { max_message_bytes: 10_000, ..defaults() });
+        one.send(append(1, 2, 1, 20_000));
+        one.send(notice(1, 2, 7));
+        assert_eq!(two.receive(1), [notice(1, 2, 7)]);
+        assert_eq!((one.peer(2).dropped("too_large"), one.peer(2).connections), (1, 1));
+    });
+}
+
+#[test]
+fn absent_peer_is_reported_and_reached_when_it_comes() {
+    simulate(|| {
+        let one = Endpoint::with_defaults(1);
+        one.transport.set_peer(N2, NOWHERE);
+        one.send(notice(1, 2, 1));
+        sleep(MILLISECOND);
+        assert_eq!(one.record(|record| record.unreachable.clone()), [N2]);
+        assert_eq!(one.peer(2).dropped("disconnected"), 1);
+        wait_until("it is tried again and again", || one.peer(2).failed_attempts > 3);
+
+        let two = Endpoint::with_defaults(2);
+        one.knows(2, &two);
+        takes(Duration::ZERO..12 * MILLISECOND, || one.send_until_heard(1, 2, &two));
+    });
+}
+
+#[test]
+fn pauses_between_failed_attempts_grow() {
+    simulate(|| {
+        let one = Endpoint::with_defaults(1);
+        one.transport.set_peer(N2, NOWHERE);
+        // The five pauses are between half and all of 50, 100, 200, 400 and 800 ms.
+        becomes_true(775 * MILLISECOND..1560 * MILLISECOND, "six attempts fail", || {
+            one.peer(2).failed_attempts == 6
+        });
+    });
+}
+
+#[test]
+fn peer_that_calls_is_called_back_at_once() {
+    simulate(|| {
+        let (one, address) = (Endpoint::new(1, with_backoff(40 * 3600 * SECOND)), "127.0.0.1:7000");
+        one.transport.set_peer(N2, address);
+        sleep(SECOND);
+        assert_eq!(one.peer(2).failed_attempts, 1);
+        let two = Endpoint::of(bind(address, identity(2), defaults(), log::to_trace()).unwrap());
+        two.knows(1, &one);
+        sleep(MILLISECOND);
+        assert!(one.peer(2).is_connected);
+    });
+}
+
+#[test]
+fn peer_that_has_moved_is_reached_at_its_new_address() {
+    simulate(|| {
+        let ((one, two), elsewhere) = (Endpoint::pair(&defaults()), Endpoint::with_defaults(2));
+        one.send_until_heard(1, 2, &two);
+        one.knows(2, &elsewhere);
+        one.send_until_heard(1, 2, &elsewhere);
+        assert_eq!((one.peer(2).connections, two.statistics().connections), (2, 0));
+    });
+}
+
+/// A server may learn of two moves of another one in the wrong order. The other connects and announces where it is now, and
+/// then the directory says that it has moved to the place before.
+#[test]
+fn peer_is_reached_at_its_announced_address_if_the_set_one_fails() {
+    simulate(|| {
+        let (one, two) = Endpoint::pair(&TcpOptions { address: Some(ANY_PORT.to_owned()), ..defaults() });
+        // The address is announced before the first message.
+        two.send_until_heard(2, 1, &one);
+        one.transport.set_peer(N2, NOWHERE);
+        one.send_until_heard(1, 2, &two);
+        assert_eq!((one.peer(2).connections, one.peer(2).failed_attempts), (2, 1));
+    });
+}
+
+#[test]
+fn broken_connection_is_opened_again() {
+    simulate(|| {
+        let (one, two) = apart(defaults(), defaults());
+        for round in 1..=5 {
+            wait_until("it connects", || one.peer(2).connections == round);
+            one.send(notice(1, 2, round));
+            assert_eq!(two.receive(1), [notice(1, 2, round)]);
+            reset();
+        }
+        sleep(MILLISECOND);
+        assert_eq!(one.record(|record| record.unreachable.clone()), [N2; 5]);
+    });
+}
+
+#[test]
+fn messages_for_a_removed_or_unknown_peer_are_dropped() {
+    simulate(|| {
+        let (one, two) = Endpoint::pair(&defaults());
+        one.transport.remove_peer(N2);
+        wait_until("it is not connected", || two.statistics().connections == 0);
+        [2, 9, 1].into_iter().for_each(|to| one.send(notice(1, to, 1)));
+        assert_eq!(one.statistics().unaddressed, 3);
+        assert!(PeerStatistics::of(&one.transport.metrics(), N2).is_none());
+        one.knows(2, &two);
+        one.send_until_heard(1, 2, &two);
+    });
+}
+
+#[test]
+fn stop_ends_all_threads_at_once_whatever_they_wait_for() {
+    simulate(|| {
+        let hour = 3600 * SECOND;
+        let (one, two) = Endpoint::pair(&TcpOptions { timeout: hour, ..with_backoff(40 * hour) });
+        let silent = TcpListener::bind(ANY_PORT).unwrap();
+        one.transport.set_peer(N3, silent.local_addr().unwrap().to_string());
+        one.transport.set_peer(NodeId(4), NOWHERE);
+        let _stranger = stranger(&one, b"quorate");
+        sleep(SECOND);
+        assert_eq!((one.peer(4).failed_attempts, one.statistics().unauthenticated), (1, 1));
+
+        takes(Duration::ZERO..MILLISECOND, || one.transport.stop());
+        assert_eq!((one.statistics().connections, one.statistics().unauthenticated), (0, 0));
+        TcpListener::bind(one.transport.local_address()).unwrap();
+        takes(Duration::ZERO..MILLISECOND, || drop(two));
+    });
+}

@@ -1,0 +1,129 @@
+//! Messages and snapshots that need a long time to cross a link.
+
+use quorate::{
+    consensus::{EntryId, LogIndex, Message},
+    node::Outcome,
+};
+
+use super::*;
+
+#[test]
+fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
+    simulate(|| {
+        throttle(100_000_000 / 8);
+        let (one, two) = apart(defaults(), defaults());
+        let (sender, receiver) = (one.replica(GroupId(2), 1), two.replica(GroupId(2), 2));
+        let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Vec::new().into() };
+        let vote = Message::PreVoteRequest { last: EntryId::ZERO, priority: 0, committed: None };
+        // One append needs 84 ms, and the buffer of the socket 21 ms.
+        takes(16 * 83 * MILLISECOND..16 * 86 * MILLISECOND, || {
+            one.send_all(vec![append(1, 2, 1, 1 << 20); 16]);
+            for message in [heartbeat, vote] {
+                sleep(20 * MILLISECOND);
+                sender.send(envelope(1, 2, message));
+                takes(Duration::ZERO..110 * MILLISECOND, || receiver.receive(1));
+            }
+            two.receive(16);
+        });
+    });
+}
+
+/// The pings wait behind the message, which takes longer than the sender's timeout.
+#[test]
+fn large_message_crosses_a_slow_link_whatever_the_timeouts_are() {
+    for (timeouts, buffer_bytes) in [([3, 3], 32 << 10), ([3, 3], 256 << 10), ([1, 10], 16 << 10)] {
+        simulate(|| {
+            os().set_default_link(Link { bytes_per_second: 200_000, buffer_bytes, ..Link::default() });
+            let [one, two] = timeouts.map(|seconds| TcpOptions { timeout: seconds * SECOND, ..defaults() });
+            let (one, two) = apart(one, two);
+            one.send(append(1, 2, 1, 1_000_000));
+            takes(5 * SECOND..5 * SECOND + TICK, || two.receive(1));
+            assert_eq!(one.peer(2).connections, 1);
+        });
+    }
+}
+
+/// The approximate size of the snapshot that the follower needs. It takes four seconds to cross the link.
+const SNAPSHOT_BYTES: u64 = 1 << 20;
+
+/// A cluster in which one node needs a snapshot from the leader.
+struct Behind {
+    nodes: Nodes,
+    leader: NodeId,
+    follower: NodeId,
+}
+
+impl Behind {
+    fn start() -> Self {
+        let (nodes, first) = over_tcp(&defaults(), |Nodes { options, config, .. }| {
+            (options.compact_after_bytes, options.keep_entries) = (32 << 10, 1);
+            options.overrides.snapshot_expansion_factor = 0;
+            // The leader gives up a snapshot of which it hears nothing for half a second.
+            config.overrides.snapshot_ticks = Some(10);
+        });
+        let [leader, follower] = [0, 1].map(|step| NodeId((first.0 + step) % 3 + 1));
+        set_cut_off(follower, true);
+        (0..64).for_each(|_| _ = nodes.apply(first, &"x".repeat(16 << 10)));
+        // The first leader has kept its log for the follower. The next one has compacted its own.
+        assert_eq!(outcome(nodes.handle(first).transfer_leader(leader)), Outcome::Applied(()));
+        sleep(TICK);
+        throttle(SNAPSHOT_BYTES / 4);
+        set_cut_off(follower, false);
+        Self { nodes, leader, follower }
+    }
+
+    /// Returns the follower's numbers about the leader.
+    fn received(&self) -> PeerStatistics {
+        PeerStatistics::of(&self.nodes.sites[&self.follower].transport.metrics(), self.leader).unwrap()
+    }
+
+    fn wait_for_bytes(&self, bytes: u64) {
+        while self.received().bytes_received < bytes {
+            sleep(TICK);
+        }
+    }
+
+    fn expect_caught_up_with_one_snapshot(&self) {
+        self.nodes.apply_everywhere("caught up");
+        sleep(TICK);
+        assert_eq!(self.nodes.status(self.follower).counters.snapshots_restored, 1);
+    }
+}
+
+/// In another implementation, and in an earlier version of this library, the leader cancelled the transfer after a
+/// fixed time, and started again with a newer snapshot.
+#[test]
+fn large_snapshot_arrives_while_writes_go_on() {
+    simulate(|| {
+        let behind = Behind::start();
+        behind.wait_for_bytes(SNAPSHOT_BYTES / 8);
+        let snapshots_made = || behind.nodes.status(behind.leader).counters.snapshots_made;
+        let (made, messages) = (snapshots_made(), behind.received().messages_received);
+        for _ in 0..50 {
+            behind.nodes.apply(behind.leader, &"y".repeat(2000));
+            sleep(TICK);
+        }
+        let during = behind.received();
+        assert_eq!(during.snapshots_received, 0);
+        assert!(during.messages_received >= messages + 50, "each tick, a heartbeat passes the snapshot");
+        assert!(snapshots_made() > made + 1, "newer snapshots were made meanwhile");
+        becomes_true(Duration::ZERO..SECOND, "it arrives", || behind.received().snapshots_received > 0);
+        behind.expect_caught_up_with_one_snapshot();
+    });
+}
+
+#[test]
+fn leader_resumes_a_large_snapshot_after_each_broken_connection() {
+    simulate(|| {
+        let behind = Behind::start();
+        for quarters in 1..=3 {
+            behind.wait_for_bytes(quarters * SNAPSHOT_BYTES / 4);
+            os().reset_connections(host(behind.leader), host(behind.follower));
+        }
+        behind.expect_caught_up_with_one_snapshot();
+        // Only what was on its way when a connection broke is sent again.
+        let metrics = behind.nodes.sites[&behind.leader].transport.metrics();
+        let sent = PeerStatistics::of(&metrics, behind.follower).unwrap().bytes_sent;
+        assert!(sent < SNAPSHOT_BYTES * 5 / 4, "{sent} bytes were sent");
+    });
+}

@@ -1,0 +1,281 @@
+//! States in which something happens after a certain time, even if no client sends a command.
+
+use std::{
+    collections::BTreeMap,
+    io::Read,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use quorate::{
+    Consistency, Group, GroupId, Replicated, Server,
+    internals::sessions::SessionCommand,
+    transport::tcp::TcpOptions,
+    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State},
+};
+use quorate_simulator::os::{Process, fs};
+use serde::{Deserialize, Serialize};
+
+use crate::support::{
+    files::{exists, write},
+    repeated::{Repeated, commit},
+    *,
+};
+
+/// Tokens that expire.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Tokens {
+    now: Duration,
+    /// The time at which each token expires.
+    ends: Vec<Duration>,
+}
+
+impl Replicated for Tokens {
+    /// Adds a token with this lifetime.
+    type Command = Duration;
+    /// The time of the state.
+    type Reply = Duration;
+
+    fn apply(&mut self, lifetime: Duration) -> Duration {
+        self.ends.push(self.now + lifetime);
+        self.now
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.now += passed;
+        self.ends.retain(|end| *end > self.now);
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.ends.iter().map(|end| *end - self.now).min()
+    }
+}
+
+const LIFETIME: Duration = Duration::from_secs(4);
+
+/// A leader looks at deadlines once in a tick, and then has to commit a timestamp.
+const DELAY: Duration = Duration::from_millis(75);
+
+/// Returns the number of tokens of a replica. This does not wake a sleeping group.
+fn held<S: State<View = Tokens>>(replica: &Group<S>) -> usize {
+    replica.with_consistency(Consistency::Local).read(|tokens| tokens.ends.len()).unwrap()
+}
+
+/// Checks that the token that was added at `begin` expires on all replicas, with at most this delay.
+#[track_caller]
+fn assert_expires(begin: Instant, held: impl Fn() -> usize, delay: Duration) {
+    wait_until("the token has expired", || held() == 0);
+    assert_between(begin.elapsed(), LIFETIME, LIFETIME + delay);
+}
+
+/// Adds a token, and returns the instant before that.
+fn add_token<S: State<Command = Duration>>(group: &Group<S>) -> Instant {
+    let begin = Instant::now();
+    group.call(LIFETIME).unwrap();
+    begin
+}
+
+/// Starts three servers. A leader that is stopped does not transfer its leadership, as if it were killed.
+fn abrupt_cluster() -> Vec<Server<Tokens>> {
+    let servers = cluster_with::<Tokens, 3>(&addresses(), |config| config.node.stop_transfer_ticks = 0);
+    servers.iter().for_each(|server| server.read(|_| ()).unwrap());
+    servers.into()
+}
+
+#[test]
+fn a_value_expires_without_commands_even_after_the_leader_fails() {
+    simulate(|| {
+        let mut servers = abrupt_cluster();
+        assert_expires(add_token(&servers[0]), || servers.iter().map(|it| held(it)).sum(), DELAY);
+        let leader = servers.remove(leader(&servers));
+        let begin = add_token(&servers[0]);
+        leader.stop().unwrap();
+        assert_expires(begin, || servers.iter().map(|it| held(it)).sum(), 2 * DELAY);
+    });
+}
+
+#[test]
+fn a_group_that_sleeps_is_woken_when_a_value_expires() {
+    simulate(|| {
+        let servers = abrupt_cluster();
+        let start = |server: &Server<_>| server.group("tokens").start(Tokens::default()).unwrap();
+        let groups: Vec<_> = servers.iter().map(start).collect();
+        let all_sleep = || groups.iter().all(|group| group.status().unwrap().is_quiesced);
+        groups[0].read(|_| ()).unwrap();
+        let begin = add_token(&groups[0]);
+        wait_until("the group sleeps", all_sleep);
+        assert_eq!(
+            groups.iter().map(held).sum::<usize>(),
+            3,
+            "it sleeps although a value is going to expire"
+        );
+        assert_expires(begin, || groups.iter().map(held).sum(), 2 * DELAY);
+        wait_until("the group sleeps again", all_sleep);
+    });
+}
+
+#[test]
+fn time_stands_still_while_all_servers_are_down() {
+    simulate(|| {
+        let start = || server("127.0.0.1:7000").start(Tokens::default()).unwrap();
+        let server = start();
+        let before = server.call(LIFETIME).unwrap();
+        // No timestamp is due in this time, so only the one that a leader writes when it stops can record it.
+        sleep(SECOND);
+        server.stop().unwrap();
+        sleep(2 * SECOND);
+        assert_between(start().call(LIFETIME).unwrap() - before, SECOND - DELAY, SECOND + DELAY);
+    });
+}
+
+#[test]
+fn a_new_leader_counts_the_quiet_time_before_the_old_one_failed() {
+    simulate(|| {
+        let mut servers = abrupt_cluster();
+        let (sent, before) = (Instant::now(), servers[0].call(Duration::ZERO).unwrap());
+        sleep(3 * SECOND);
+        servers.remove(leader(&servers)).stop().unwrap();
+        let passed = servers[0].call(Duration::ZERO).unwrap() - before;
+        // The log's time is rounded to milliseconds.
+        assert_between(passed, 3 * SECOND - DELAY, sent.elapsed() + MILLISECOND);
+    });
+}
+
+#[test]
+fn a_lease_ends_while_idle_servers_are_restarted_in_turn() {
+    const LEASE: Duration = Duration::from_secs(15);
+    simulate(|| {
+        let addresses = addresses();
+        let mut servers = cluster_with::<Tokens, 3>(&addresses, |_| {});
+        let begin = Instant::now();
+        servers[0].call(LEASE).unwrap();
+        for at in (0..3).cycle() {
+            servers[at].stop().unwrap();
+            servers[at] = server(&addresses[at]).start(Tokens::default()).unwrap();
+            sleep(SECOND);
+            if servers[at].read(|tokens| tokens.ends.is_empty()).unwrap() {
+                break;
+            }
+            assert!(begin.elapsed() < LEASE + SECOND, "the lease is still held");
+        }
+        assert!(begin.elapsed() >= LEASE, "the lease has ended early");
+    });
+}
+
+/// Each timestamp leads to a comparison, whose entry must not be taken for a client's command.
+#[test]
+fn an_idle_group_writes_ever_fewer_entries() {
+    simulate(|| {
+        let servers = cluster_with::<Tokens, 2>(&addresses(), |_| {});
+        servers[0].call(100_000 * SECOND).unwrap();
+        // The clock skips most of the idle time, which would be slow to simulate.
+        let last_index_after = |jumps, seconds| {
+            for _ in 0..jumps {
+                Process::current().machine().jump_clock(Duration::from_secs(seconds));
+                sleep(150 * MILLISECOND);
+            }
+            servers[0].server_status().main.last
+        };
+        let (before, after) = (last_index_after(6, 100), last_index_after(60, 10));
+        // The pauses grow by a tenth, so at most seven timestamps are written while the idle time doubles.
+        assert!((10..=14).contains(&(after - before)), "{} entries in ten minutes", after - before);
+    });
+}
+
+#[test]
+fn a_timestamp_that_a_client_has_written_ends_no_session() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let _servers = cluster(&addresses);
+        let repeated = Repeated::send(&addresses, Some(secret()), GroupId::MAIN, &add("a"));
+        let mut forged = SessionCommand::Plain(typed::encode(&add("b")).unwrap()).encode().to_vec();
+        let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
+        // One of the two servers forwards the command to the leader. The timestamp has a term, and milliseconds.
+        for (address, term) in addresses.chunks(1).zip(100_u64..) {
+            forged[1..17].copy_from_slice(&[term, 365 * 86_400_000].map(u64::to_le_bytes).concat());
+            commit(address, &options, GroupId::MAIN, &forged);
+            repeated.expect_first_reply(&addresses, GroupId::MAIN);
+        }
+    });
+}
+
+/// The same state, stored in a file.
+struct Stored {
+    path: PathBuf,
+    tokens: Tokens,
+    metadata: BTreeMap<u32, Vec<u8>>,
+}
+
+impl Stored {
+    fn open(directory: &Path) -> Result<Self, DatabaseError> {
+        let path = directory.join("tokens");
+        let (tokens, metadata) =
+            if exists(&path) { typed::decode(&fs::read(&path)?)? } else { Default::default() };
+        Ok(Self { path, tokens, metadata })
+    }
+}
+
+impl OnDiskStateMachine for Stored {
+    type Command = Duration;
+    type Reply = ();
+    type View = Tokens;
+
+    fn apply(&mut self, lifetime: Duration) -> Result<(), DatabaseError> {
+        self.tokens.apply(lifetime);
+        Ok(())
+    }
+
+    fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
+        self.tokens.advance_time(passed);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.tokens.next_deadline()
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<()>, DatabaseError> {
+        self.metadata.insert(key, metadata.to_vec());
+        Ok(Commit::Done)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        Ok(self.metadata.get(&key).cloned())
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        write(&self.path, &typed::encode(&(self.tokens.clone(), self.metadata.clone()))?);
+        Ok(())
+    }
+
+    fn view(&self) -> Result<Tokens, DatabaseError> {
+        Ok(self.tokens.clone())
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        let tokens = typed::encode(&self.tokens)?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tokens))))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        self.tokens = typed::decode(&bytes)?;
+        Ok(())
+    }
+}
+
+/// After the restart, the server finds a token on its disk, and receives no commands.
+#[test]
+fn a_value_on_disk_expires_without_commands_even_after_a_restart() {
+    simulate(|| {
+        let builder = || server("127.0.0.1:7000").configure(|config| config.node.compact_after_bytes = 1);
+        let start = || builder().start(OnDisk::new(Stored::open)).unwrap();
+        let server = start();
+        assert_expires(add_token(&server), || held(&server), DELAY);
+        let begin = add_token(&server);
+        drop(server);
+        let server = start();
+        assert_expires(begin, || server.read(|tokens| tokens.ends.len()).unwrap(), 3 * DELAY);
+    });
+}

@@ -1,0 +1,393 @@
+//! Groups of bare nodes, on a network in memory or over TCP between simulated machines.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use quorate::{
+    GroupId, NodeId,
+    consensus::{
+        Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, SnapshotWriter, StateRole,
+        StorageError, StorageWriter,
+    },
+    internals::env::{
+        random_u64,
+        sync::{Condvar, Mutex},
+        thread,
+    },
+    node::{Handle, Host, Node, NodeStatus, Options, Outcome, RestoreError, StateMachine},
+    transport::{
+        MemNetwork,
+        tcp::{TcpOptions, TcpTransport},
+    },
+};
+use quorate_simulator::os::{Machine, Process};
+
+use super::{MILLISECOND, ON_MACHINES, SECOND, endpoints, eventually, outcome, sleep, try_os, wait_until};
+
+pub(crate) const N1: NodeId = NodeId(1);
+pub(crate) const N2: NodeId = NodeId(2);
+pub(crate) const N3: NodeId = NodeId(3);
+
+/// The default tick, and the shortest election timeout that follows from it.
+pub(crate) const TICK: Duration = Duration::from_millis(50);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Blocks the threads that want to pass while it is closed.
+#[derive(Clone, Default)]
+pub(crate) struct Gate(Arc<Mutex<GateState>>, Arc<Condvar>);
+
+#[derive(Default)]
+struct GateState {
+    is_closed: bool,
+    waiting: u32,
+    threads: BTreeSet<String>,
+}
+
+impl Gate {
+    pub(crate) fn close(&self) {
+        self.0.lock().is_closed = true;
+    }
+
+    pub(crate) fn open(&self) {
+        self.0.lock().is_closed = false;
+        self.1.notify_all();
+    }
+
+    pub(crate) fn pass(&self) {
+        let mut state = self.0.lock();
+        state.threads.insert(match try_os() {
+            Some(_) => format!("{:?}", thread::current().id()),
+            None => std::thread::current().name().unwrap_or_default().to_owned(),
+        });
+        state.waiting += 1;
+        while state.is_closed {
+            self.1.wait(&mut state);
+        }
+        state.waiting -= 1;
+    }
+
+    pub(crate) fn wait_until_it_blocks(&self) {
+        wait_until("a thread waits at the gate", || self.0.lock().waiting > 0);
+    }
+
+    /// Returns the names of the threads that have come to the gate. Simulated threads have only numbers.
+    pub(crate) fn threads(&self) -> Vec<String> {
+        self.0.lock().threads.iter().cloned().collect()
+    }
+}
+
+/// Records all commands, and responds with their number. The commands `panic`, `panic when dropped`, `slow` and `endless
+/// snapshots` make it misbehave.
+#[derive(Clone, Default)]
+pub(crate) struct Journal {
+    pub(crate) gate: Gate,
+    pub(crate) snapshot_gate: Gate,
+    lines: Arc<Mutex<Vec<String>>>,
+    panics_when_dropped: bool,
+    has_endless_snapshots: bool,
+}
+
+impl Journal {
+    pub(crate) fn lines(&self) -> Vec<String> {
+        self.lines.lock().clone()
+    }
+}
+
+impl Drop for Journal {
+    fn drop(&mut self) {
+        assert!(!self.panics_when_dropped, "it was told to");
+    }
+}
+
+impl StateMachine for Journal {
+    type Response = usize;
+    type Query = ();
+    type Answer = Vec<String>;
+
+    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+        self.gate.pass();
+        match &**command {
+            b"panic" => panic!("it was told to"),
+            b"panic when dropped" => self.panics_when_dropped = true,
+            b"slow" => sleep(2 * SECOND),
+            b"endless snapshots" => self.has_endless_snapshots = true,
+            _ => {}
+        }
+        let mut lines = self.lines.lock();
+        lines.push(String::from_utf8(command.to_vec()).unwrap());
+        lines.len()
+    }
+
+    fn query(&self, (): ()) -> Vec<String> {
+        self.lines()
+    }
+
+    fn snapshot(&self) -> SnapshotWriter {
+        let (lines, gate, is_endless) =
+            (self.lines(), self.snapshot_gate.clone(), self.has_endless_snapshots);
+        Box::new(move |output| {
+            gate.pass();
+            lines.iter().try_for_each(|line| writeln!(output, "{line}"))?;
+            (0..if is_endless { usize::MAX } else { 0 }).try_for_each(|_| {
+                sleep(MILLISECOND);
+                writeln!(output, "more")
+            })
+        })
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+        *self.lines.lock() = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
+        Ok(())
+    }
+}
+
+/// A storage whose syncs pass a gate, and whose writes can be made to fail.
+#[derive(Clone)]
+pub(crate) struct Disk<W = MemStorage> {
+    pub(crate) gate: Gate,
+    inner: W,
+    waits_for_device: bool,
+    fault: Arc<Mutex<Option<Fault>>>,
+}
+
+type Fault = fn() -> StorageError;
+
+impl<W: StorageWriter> Disk<W> {
+    pub(crate) fn new(inner: W) -> Self {
+        Self {
+            gate: Gate::default(),
+            waits_for_device: inner.waits_for_device(),
+            inner,
+            fault: Arc::default(),
+        }
+    }
+
+    pub(crate) fn fail_with(&self, fault: Fault) {
+        *self.fault.lock() = Some(fault);
+    }
+}
+
+impl<W: StorageWriter> StorageWriter for Disk<W> {
+    type Reader = W::Reader;
+
+    fn reader(&self) -> W::Reader {
+        self.inner.reader()
+    }
+
+    fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
+        let fault = *self.fault.lock();
+        fault.map_or_else(|| self.inner.stage(ready), |fault| Err(fault()))
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.gate.pass();
+        self.inner.sync()
+    }
+
+    fn waits_for_device(&self) -> bool {
+        self.waits_for_device
+    }
+
+    fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
+        self.inner.snapshot_saver()
+    }
+
+    fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
+        self.inner.compact(snapshot, keep)
+    }
+}
+
+/// A process with a TCP transport and a host. The nodes of several groups can share it.
+#[derive(Clone)]
+pub(crate) struct Site {
+    pub(crate) process: Process,
+    pub(crate) transport: TcpTransport,
+    pub(crate) host: Host,
+}
+
+impl Site {
+    /// Starts the site `number` of those at [`ON_MACHINES`]. With `dead_after`, its groups quiesce, and it considers a site
+    /// dead that is silent for so long.
+    pub(crate) fn start(
+        machine: &Machine,
+        number: u64,
+        tcp: &TcpOptions,
+        dead_after: Option<Duration>,
+    ) -> Self {
+        let tcp = tcp.clone();
+        let start = move || {
+            let transport = endpoints::bind_on_machine(number, tcp);
+            (1..).zip(ON_MACHINES).for_each(|(peer, address)| transport.set_peer(NodeId(peer), address));
+            let mut host = Host::new(2).unwrap();
+            if let Some(timeout) = dead_after {
+                host = host.with_quiescence(Some(&transport), TICK, timeout).unwrap();
+            }
+            Self { process: Process::current(), transport, host }
+        };
+        machine.start_process("site").spawn("start", start).join().unwrap()
+    }
+
+    /// Runs `action` in the process. That is necessary for calls that start threads or open sockets or files.
+    pub(crate) fn run<T: Send + 'static>(&self, action: impl FnOnce(Self) -> T + Send + 'static) -> T {
+        let site = self.clone();
+        self.process.spawn("test", move || action(site)).join().unwrap()
+    }
+}
+
+/// The nodes of one group. The public fields decide how nodes are started.
+pub(crate) struct Nodes {
+    // The nodes come first, so that they stop before their transports.
+    running: BTreeMap<NodeId, (Node<Journal>, Journal)>,
+    disks: BTreeMap<NodeId, Disk>,
+    /// Each node gets its own id and seed.
+    pub(crate) config: Config,
+    pub(crate) options: Options,
+    /// Whether a writer thread writes the log, and not the main loop.
+    pub(crate) has_writer: bool,
+    /// A node with a site runs there, as a replica of `group`.
+    pub(crate) sites: BTreeMap<NodeId, Site>,
+    pub(crate) group: GroupId,
+    /// All others use this network, and this host or else threads of their own.
+    pub(crate) network: MemNetwork,
+    pub(crate) host: Option<Host>,
+}
+
+impl Nodes {
+    /// Creates the storages of the voters 1 to `size`, and starts nothing.
+    pub(crate) fn new(size: u64) -> Self {
+        let voters = (1..=size).map(NodeId);
+        Self {
+            running: BTreeMap::new(),
+            disks: voters
+                .clone()
+                .map(|id| (id, Disk::new(MemStorage::with_voters(voters.clone()))))
+                .collect(),
+            // A follower that lags behind must get its entries from storage.
+            config: Config { max_log_bytes_in_memory: 0, ..Config::new(N1, 0) },
+            options: Options::default(),
+            has_writer: false,
+            sites: BTreeMap::new(),
+            group: GroupId::DEFAULT,
+            network: MemNetwork::new(),
+            host: None,
+        }
+    }
+
+    /// Starts the voters 1 to `size`, and has node 1 elected.
+    pub(crate) fn start(size: u64) -> Self {
+        Self::start_with(size, |_| {})
+    }
+
+    pub(crate) fn start_with(size: u64, configure: impl FnOnce(&mut Self)) -> Self {
+        let mut nodes = Self::new(size);
+        configure(&mut nodes);
+        nodes.start_all();
+        nodes.handle(N1).campaign();
+        nodes.leader();
+        nodes
+    }
+
+    pub(crate) fn start_all(&mut self) {
+        self.disks.clone().into_keys().for_each(|id| self.start_node(id));
+    }
+
+    /// Starts a node with an empty journal. The storage of a new node is empty too.
+    pub(crate) fn start_node(&mut self, id: NodeId) {
+        self.disks.entry(id).or_insert_with(|| Disk::new(MemStorage::new()));
+        let journal = Journal::default();
+        self.running.insert(id, (self.launch(id, journal.clone()), journal));
+    }
+
+    /// Starts a node with any state machine, and leaves it to the caller.
+    pub(crate) fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
+        let config = Config { id, seed: random_u64(), ..self.config.clone() };
+        let disk = Disk { waits_for_device: self.has_writer, ..self.disks[&id].clone() };
+        let (options, group, logger) = (self.options.clone(), self.group, endpoints::quiet_logger());
+        if let Some(site) = self.sites.get(&id) {
+            return site.run(move |Site { host, transport, .. }| {
+                let node =
+                    host.start(config, options, state, disk, transport.sender_of(group), logger).unwrap();
+                transport.attach_group(group, id, node.handle());
+                node
+            });
+        }
+        let node = match &self.host {
+            Some(host) => host.start(config, options, state, disk, self.network.transport(id), logger),
+            None => Node::start(config, options, state, disk, self.network.transport(id), logger),
+        };
+        node.inspect(|node| self.network.attach(id, node.handle())).unwrap()
+    }
+
+    /// Removes a running node from the group, and returns it.
+    pub(crate) fn take(&mut self, id: NodeId) -> Node<Journal> {
+        self.running.remove(&id).unwrap().0
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.running.keys().copied()
+    }
+
+    pub(crate) fn handle(&self, id: NodeId) -> Handle<Journal> {
+        self.running[&id].0.handle()
+    }
+
+    pub(crate) fn status(&self, id: NodeId) -> NodeStatus {
+        self.handle(id).status()
+    }
+
+    pub(crate) fn journal(&self, id: NodeId) -> Journal {
+        self.running[&id].1.clone()
+    }
+
+    pub(crate) fn disk(&self, id: NodeId) -> Disk {
+        self.disks[&id].clone()
+    }
+
+    /// Waits until a node leads and has applied its log, and all others know it.
+    pub(crate) fn leader(&self) -> NodeId {
+        self.leader_without(NodeId(0))
+    }
+
+    /// Like [`leader`](Self::leader), but ignores a node that is cut off.
+    pub(crate) fn leader_without(&self, ignored: NodeId) -> NodeId {
+        eventually("a node leads, and the others know it", || {
+            let cores: Vec<_> =
+                self.ids().filter(|id| *id != ignored).map(|id| self.status(id).core).collect();
+            let leader = cores
+                .iter()
+                .find(|core| core.role == StateRole::Leader && core.applied == core.last_index)?;
+            cores.iter().all(|core| core.leader == Some(leader.id)).then_some(leader.id)
+        })
+    }
+
+    /// Proposes a command once, and returns the response.
+    #[track_caller]
+    pub(crate) fn apply(&self, id: NodeId, command: &str) -> usize {
+        match outcome(self.handle(id).propose(command.to_owned())) {
+            Outcome::Applied(response) => response,
+            other @ (Outcome::NotAccepted(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
+        }
+    }
+
+    /// Proposes a command until it is applied, perhaps more than once. Then waits until all nodes [agree](Self::agree).
+    pub(crate) fn apply_everywhere(&self, command: &str) {
+        let handle = self.handle(self.ids().next().unwrap());
+        eventually("the command is applied", || {
+            handle.propose(command.to_owned()).wait(ELECTION_TIMEOUT).ok()?.applied()
+        });
+        self.agree();
+    }
+
+    /// Waits until all running nodes have the same journal, and returns it.
+    pub(crate) fn agree(&self) -> Vec<String> {
+        eventually("all journals are equal", || {
+            let mut journals = self.running.values().map(|(_, journal)| journal.lines());
+            journals.next().filter(|first| journals.all(|other| other == *first))
+        })
+    }
+}
