@@ -1,124 +1,127 @@
 //! A client that writes and reads registers, and records the answers.
 
 use std::{
-    fmt,
+    iter,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use linearizability::Operation;
-use quorate::typed::CallError;
-use rand::{Rng, SeedableRng as _};
+use quorate::{Client, Group, typed::CallError};
+use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use crate::{
     history::{Action, Record},
-    placement::Placement,
-    registers::Command,
+    registers::{Command, Registers},
+    server::group_name,
 };
 
+/// Clients for the servers' own state and for each group. Neighbouring registers are in different ones.
+pub(crate) struct Groups(Vec<Group<Registers>>);
+
+impl Groups {
+    /// Creates clients for a cluster of these servers, with this number of groups. No call takes longer than `timeout`.
+    pub(crate) fn connect(servers: &[String], groups: u64, timeout: Duration) -> Self {
+        let first = Client::<Registers>::builder(servers).timeout(timeout).connect();
+        let others: Vec<_> = (1..=groups).map(|group| first.group(group_name(group))).collect();
+        Self(iter::once(Group::clone(&first)).chain(others).collect())
+    }
+
+    /// Returns the group that has this register.
+    fn of(&self, register: u64) -> &Group<Registers> {
+        &self.0[position(register, self.0.len())]
+    }
+
+    /// Reads all registers.
+    pub(crate) fn read(&self) -> Result<impl Fn(u64) -> u64 + use<>, CallError> {
+        let states =
+            self.0.iter().map(|group| group.read(Registers::clone)).collect::<Result<Vec<_>, _>>()?;
+        Ok(move |register: u64| states[position(register, states.len())].value(register))
+    }
+}
+
+/// Returns which of so many groups has this register.
+fn position(register: u64, groups: usize) -> usize {
+    usize::try_from(register).unwrap_or_default() % groups
+}
+
 /// One of the clients.
-pub struct Worker {
+pub(crate) struct Worker {
     number: u64,
-    placement: Placement,
+    groups: Groups,
     random: Pcg64,
     written: u64,
     acknowledged: u64,
-    failed: u64,
 }
 
-/// An error that no healthy server returns.
-#[derive(Debug)]
-pub struct Finding(CallError);
+/// How a call has ended.
+enum Outcome {
+    Answered(u64),
+    /// It certainly has not taken effect.
+    Refused,
+    /// It may have taken effect, or may do so later.
+    Unknown,
+}
 
 impl Worker {
-    /// Creates the client with this number, which begins with 1. It uses the cluster of these servers, and its groups.
-    /// No call takes longer than `timeout`.
-    #[must_use]
-    pub fn new(number: u64, servers: &[String], groups: u64, seed: u64, timeout: Duration) -> Self {
-        let placement = Placement::of(servers, groups, timeout);
+    /// Creates the client with this number, which begins with 1.
+    pub(crate) fn new(number: u64, groups: Groups, seed: u64) -> Self {
         let random = Pcg64::seed_from_u64(seed.wrapping_mul(31).wrapping_add(number));
-        Self { number, placement, random, written: 0, acknowledged: 0, failed: 0 }
+        Self { number, groups, random, written: 0, acknowledged: 0 }
     }
 
     /// Returns how many of its writes were acknowledged.
-    #[must_use]
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Returns how many of its writes and reads have ended with an error.
-    #[must_use]
-    pub fn failed(&self) -> u64 {
-        self.failed
-    }
-
-    /// Writes and reads these registers until it is told to stop. `now` returns the time of a clock that all clients
-    /// share. Sets `has_written` when a write is acknowledged.
-    ///
-    /// # Errors
-    /// Returns a [`Finding`], and stops.
-    pub fn work(
+    /// Writes and reads these registers until it is told to stop, or gets an error that no healthy server returns. `now`
+    /// returns the time of a clock that all clients share. Sets `has_written` when a write is acknowledged.
+    pub(crate) fn work(
         &mut self,
         registers: &[u64],
         now: impl Fn() -> Duration,
         has_written: &AtomicBool,
         stop: &AtomicBool,
-    ) -> Result<Record, Finding> {
+    ) -> Result<Record, CallError> {
         let mut record = Record::new();
+        let client = usize::try_from(self.number).unwrap_or_default();
         while !stop.load(Ordering::Relaxed) {
             let register = registers[self.random.random_range(0..registers.len())];
             let call = now();
-            let client = usize::try_from(self.number).unwrap_or_default();
             let operation = if self.random.random_ratio(1, 4) {
-                // A read without an answer is left out of the history.
-                let seen = no_effect(self.placement.query(register))?;
-                seen.map(|seen| Operation::answered(client, call, now(), Action::Read(seen)))
+                match outcome(self.groups.of(register).query(Command::Read { register }))? {
+                    Outcome::Answered(seen) => Operation::answered(client, call, now(), Action::Read(seen)),
+                    // A read without an answer is left out of the history.
+                    Outcome::Refused | Outcome::Unknown => continue,
+                }
             } else {
                 self.written += 1;
                 // No other write uses the same number.
                 let value = self.number << 40 | self.written;
-                match self.write(register, value)? {
-                    Some(Ok(old)) => {
+                match outcome(self.groups.of(register).call(Command::Swap { register, value }))? {
+                    Outcome::Answered(old) => {
                         self.acknowledged += 1;
                         has_written.store(true, Ordering::Relaxed);
-                        let action = Action::Swap { value, old: Some(old) };
-                        Some(Operation::answered(client, call, now(), action))
+                        Operation::answered(client, call, now(), Action::Swap { value, old: Some(old) })
                     }
-                    Some(Err(_)) => Some(Operation::pending(client, call, Action::Swap { value, old: None })),
-                    None => None,
+                    Outcome::Unknown => Operation::pending(client, call, Action::Swap { value, old: None }),
+                    Outcome::Refused => continue,
                 }
             };
-            self.failed += u64::from(operation.as_ref().is_none_or(|operation| operation.answer.is_none()));
-            record.extend(operation.map(|operation| (register, operation)));
+            record.push((register, operation));
         }
         Ok(record)
     }
-
-    /// Returns the number that was replaced, or an error if the outcome is unknown. Returns `None` if the write
-    /// certainly has not taken effect.
-    fn write(&self, register: u64, value: u64) -> Result<Option<Result<u64, CallError>>, Finding> {
-        outcome(self.placement.client(register).call(Command::Swap { register, value }))
-    }
 }
 
-/// Returns the outcome of a write.
-fn outcome(result: Result<u64, CallError>) -> Result<Option<Result<u64, CallError>>, Finding> {
+/// Returns the outcome of a call, or an error that no healthy server returns.
+fn outcome(result: Result<u64, CallError>) -> Result<Outcome, CallError> {
     match result {
-        Ok(old) => Ok(Some(Ok(old))),
-        Err(CallError::NotAccepted(_) | CallError::Unreachable(_)) => Ok(None),
-        Err(error @ (CallError::TimedOut | CallError::Unknown(_))) => Ok(Some(Err(error))),
-        Err(error) => Err(Finding(error)),
-    }
-}
-
-/// Returns the result of a read, if there is any.
-fn no_effect(result: Result<u64, CallError>) -> Result<Option<u64>, Finding> {
-    Ok(outcome(result)?.and_then(Result::ok))
-}
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a client was told: {}", self.0)
+        Ok(number) => Ok(Outcome::Answered(number)),
+        Err(CallError::NotAccepted(_) | CallError::Unreachable(_)) => Ok(Outcome::Refused),
+        Err(CallError::TimedOut | CallError::Unknown(_)) => Ok(Outcome::Unknown),
+        Err(error) => Err(error),
     }
 }

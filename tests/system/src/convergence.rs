@@ -1,53 +1,43 @@
 //! Waits until all servers have reached the same state.
 
 use std::{
-    fmt, thread,
+    thread,
     time::{Duration, Instant},
 };
 
-use crate::{registers::Digest, server::ELSEWHERE, servers::Servers};
+use crate::{registers::Digest, server::NO_REPLICA, servers::Servers};
 
 /// How long a server may take to answer.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Why the servers have not reached the same state.
-#[derive(Debug)]
-pub(crate) enum NotConverged {
-    /// Two servers have applied the same number of commands, but their states differ.
-    Differ { one: u64, other: u64, commands: u64 },
-    /// There was not enough time. This has the number of the group, or 0 for the servers' own state, and the last
-    /// answer of each server.
-    Apart(u64, Vec<(u64, String)>),
-}
-
-/// Waits until all members vote, and have applied the same commands in the same order. This is checked for their own
-/// state, and then for that of each group.
-pub(crate) fn settle(servers: &mut Servers, groups: u64, timeout: Duration) -> Result<(), NotConverged> {
+/// Waits until all servers have applied the same commands in the same order. This is checked for their own state, which
+/// is group 0, and then for each other group. The error describes a violation.
+pub(crate) fn settle(servers: &mut Servers, groups: u64, timeout: Duration) -> Result<(), String> {
     let deadline = Instant::now() + timeout;
     (0..=groups).try_for_each(|group| settle_group(servers, group, deadline))
 }
 
-fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<(), NotConverged> {
+fn settle_group(servers: &mut Servers, group: u64, deadline: Instant) -> Result<(), String> {
     let request = format!("state {group}");
     loop {
-        let members = servers.members().to_vec();
+        let ids = servers.ids();
         let ask = |id| (id, servers.ask(id, &request, ANSWER).unwrap_or_else(|| "nothing".to_owned()));
-        // A group may not have a replica on each server. A new server may not know yet that it gets one.
-        let replicas_min = members.len().min(3);
-        let answers: Vec<_> =
-            members.into_iter().map(ask).filter(|(_, answer)| answer != ELSEWHERE).collect();
-        if answers.len() >= replicas_min && agree(&answers)? {
+        let answers: Vec<_> = ids.map(ask).filter(|(_, answer)| answer != NO_REPLICA).collect();
+        if !answers.is_empty() && agree(&answers)? {
             return Ok(());
         }
         if Instant::now() > deadline {
-            return Err(NotConverged::Apart(group, answers));
+            let said: Vec<_> = answers.iter().map(|(id, answer)| format!("n{id} says {answer}")).collect();
+            let said = said.join("; ");
+            return Err(format!("the servers have not come to the same state in group {group}: {said}"));
         }
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Returns whether all servers have applied the same commands, and know that all of them vote.
-fn agree(answers: &[(u64, String)]) -> Result<bool, NotConverged> {
+/// Returns whether these are the answers of all voters, and all of them have applied the same commands. Fails if two
+/// have applied the same number of commands, but their states differ.
+fn agree(answers: &[(u64, String)]) -> Result<bool, String> {
     let voters = answers.len().to_string();
     let mut first: Option<(u64, Digest)> = None;
     let mut are_equal = true;
@@ -57,28 +47,14 @@ fn agree(answers: &[(u64, String)]) -> Result<bool, NotConverged> {
         let Some((digest, votes)) = digest else { return Ok(false) };
         let (one, other) = *first.get_or_insert((*id, digest));
         if digest.commands == other.commands && digest != other {
-            return Err(NotConverged::Differ { one, other: *id, commands: digest.commands });
+            let commands = digest.commands;
+            return Err(format!(
+                "n{one} and n{id} have both applied {commands} commands, and their states differ"
+            ));
         }
         are_equal &= digest == other && votes == voters;
     }
     Ok(are_equal)
-}
-
-impl fmt::Display for NotConverged {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Differ { one, other, commands } => {
-                write!(
-                    f,
-                    "n{one} and n{other} have both applied {commands} commands, and their states differ"
-                )
-            }
-            Self::Apart(group, answers) => {
-                write!(f, "the servers have not come to the same state in group {group}:")?;
-                answers.iter().try_for_each(|(id, answer)| write!(f, " n{id} says {answer};"))
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -94,8 +70,8 @@ mod tests {
         assert!(agree(&answers(["7 11 2", "7 11 2"])).unwrap());
         assert!(!agree(&answers(["7 11 2", "6 12 2"])).unwrap());
         assert!(!agree(&answers(["7 11 2", "nothing"])).unwrap());
-        assert!(!agree(&answers(["7 11 2", "7 11 0"])).unwrap());
-        let apart = agree(&answers(["7 11 3", "6 12 3", "7 13 3"]));
-        assert!(matches!(apart, Err(NotConverged::Differ { one: 1, other: 3, commands: 7 })));
+        assert!(!agree(&answers(["7 11 3", "7 11 3"])).unwrap(), "a voter is missing");
+        let error = agree(&answers(["7 11 3", "6 12 3", "7 13 3"])).unwrap_err();
+        assert!(error.starts_with("n1 and n3 have both applied 7 commands"), "{error}");
     }
 }

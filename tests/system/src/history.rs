@@ -4,7 +4,7 @@
 //! applied twice, or is applied although it was refused, there is no order of the operations that explains all answers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -12,20 +12,15 @@ use linearizability::{Model, Operation, check};
 
 /// An operation of a client, with its result.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub enum Action {
+pub(crate) enum Action {
     /// It has written `value`. `old` is the number before, if the client has received a reply.
-    Swap {
-        /// The new number.
-        value: u64,
-        /// The old number.
-        old: Option<u64>,
-    },
+    Swap { value: u64, old: Option<u64> },
     /// It has read this number.
     Read(u64),
 }
 
 /// A register. The model describes how it behaves with one client at a time.
-pub(crate) struct Register;
+struct Register;
 
 impl Model for Register {
     type State = u64;
@@ -48,10 +43,10 @@ impl Model for Register {
 }
 
 /// The operations of one client, each with its register.
-pub type Record = Vec<(u64, Operation<Action>)>;
+pub(crate) type Record = Vec<(u64, Operation<Action>)>;
 
 /// The operations on all registers.
-pub struct Histories {
+pub(crate) struct Histories {
     start: Instant,
     registers: BTreeMap<u64, History>,
 }
@@ -71,30 +66,25 @@ impl Default for Histories {
 
 impl Histories {
     /// Returns the start of the clock for all operations.
-    #[must_use]
-    pub fn start(&self) -> Instant {
+    pub(crate) fn start(&self) -> Instant {
         self.start
     }
 
     /// Returns the time on this clock.
-    #[must_use]
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
     /// Adds the operations of a client.
-    pub fn add(&mut self, record: Record) {
+    pub(crate) fn add(&mut self, record: Record) {
         for (register, operation) in record {
             self.registers.entry(register).or_default().operations.push(operation);
         }
     }
 
     /// Checks all registers, after `read` has read each of them. No operation may still be running, except for those
-    /// that will never end.
-    ///
-    /// # Errors
-    /// Returns the first answer that cannot be explained.
-    pub fn check(&mut self, call: Duration, read: impl Fn(u64) -> u64) -> Result<(), String> {
+    /// that will never end. The error is the first answer that cannot be explained.
+    pub(crate) fn check(&mut self, call: Duration, read: impl Fn(u64) -> u64) -> Result<(), String> {
         let answer = self.now();
         for (register, history) in &mut self.registers {
             let value = read(*register);
@@ -108,38 +98,6 @@ impl Histories {
             }
         }
         Ok(())
-    }
-}
-
-/// Checks whether a register that has had each of the numbers `before` can have the value `found` now, after these
-/// writes. The error tells which newer number is lost, or which number was never written.
-///
-/// The reply to a write is the old number, so the numbers form a chain.
-pub(crate) fn follows(
-    found: u64,
-    before: impl IntoIterator<Item = u64>,
-    operations: &[Operation<Action>],
-) -> Result<(), String> {
-    let replaced = |number: u64| {
-        operations.iter().find_map(|operation| match operation.action {
-            Action::Swap { value, old } if value == number => Some(old),
-            Action::Swap { .. } | Action::Read(_) => None,
-        })
-    };
-    let mut past = BTreeSet::from([found]);
-    let mut number = found;
-    while number != 0 {
-        match replaced(number) {
-            Some(Some(old)) => number = old,
-            // The client did not receive a reply, so the write may have replaced any of the other numbers.
-            Some(None) => return Ok(()),
-            None => return Err(format!("it holds {found}, and nobody has written {number}")),
-        }
-        past.insert(number);
-    }
-    match before.into_iter().find(|before| !past.contains(before)) {
-        Some(lost) => Err(format!("it holds {found}, and {lost} is lost, which was written later")),
-        None => Ok(()),
     }
 }
 
@@ -179,16 +137,5 @@ mod tests {
         histories.add(vec![swap(7, 0)]);
         // This number was never written.
         assert!(histories.check(3 * MS, |_| 8).is_err());
-    }
-
-    #[test]
-    fn a_register_must_not_go_back_behind_what_it_has_held() {
-        let operations: Vec<_> = [swap(7, 0), swap(8, 7), swap(9, 8)].map(|(_, operation)| operation).into();
-        assert!(follows(8, [0, 7, 8], &operations).is_ok());
-        assert!(follows(8, [7, 9], &operations).is_err(), "9 is lost");
-        assert!(follows(0, [7], &operations).is_err(), "everything is lost");
-        assert!(follows(5, [], &operations).is_err(), "nobody has written 5");
-        let unknown = Operation::pending(1, MS, Action::Swap { value: 5, old: None });
-        assert!(follows(5, [9], &[&operations[..], &[unknown]].concat()).is_ok());
     }
 }

@@ -3,20 +3,14 @@
 //! The servers are processes that run a [`quorate::Server`] with a disk and TCP on the loopback interface ([`server`]).
 //! Each **round** has these steps:
 //!
-//! 1. Clients write and read registers without pauses ([`client`]).
-//! 2. Meanwhile, servers are killed (`kill -9`) at random times: one, a majority, or all of them, also immediately
-//!    after another kill and during their start. Others are paused, or lose their data and join again in their own
-//!    place. New servers join, and old ones are removed ([`plan`]).
+//! 1. Clients write and read registers without pauses (`client`). At least one write must be acknowledged.
+//! 2. Meanwhile, servers are paused or killed (`kill -9`) at random times: one, a majority, or all of them, also
+//!    immediately after another kill and during their start. The first round always kills all of them (`plan`).
 //! 3. At the end all servers are running, and must reach the same state: the same commands in the same order.
-//! 4. All answers to clients must be linearizable, and all registers must still have their values ([`history`]).
+//! 4. All answers to clients must be linearizable, and all registers must still have their values (`history`).
 //!
 //! With `--groups`, the servers run many groups, and the registers are distributed among them. In each round, some of
 //! the groups are busy and the others are quiesced. All groups of a server share one log on its disk.
-//!
-//! With `--disaster-recovery`, each round destroys the cluster: a majority of its servers loses its data, and a new
-//! cluster continues with a backup or with the data of the surviving servers (`disaster_recovery`).
-//!
-//! With `--failover`, each round sends a signal to the leader, and measures the time without a write.
 //!
 //! `cargo crash-test soak` injects no faults, but looks for leaks: see [`soak`].
 //!
@@ -26,17 +20,14 @@
 //! The seed determines the faults and their times, but not the reaction of the servers, which run on real time. So two
 //! runs with the same seed may have different results.
 
-pub mod client;
+mod client;
 mod convergence;
-mod disaster_recovery;
 #[cfg(doctest)]
 mod documents;
-pub mod history;
-pub mod options;
-mod placement;
-pub mod plan;
+mod history;
+mod options;
+mod plan;
 pub mod registers;
-mod rounds;
 mod run;
 pub mod server;
 pub mod servers;

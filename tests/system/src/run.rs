@@ -1,40 +1,37 @@
 //! Runs the test: starts the servers, and then one round after another.
 
-mod failover;
-mod report;
-
 use std::{
-    io,
-    path::PathBuf,
+    fmt, io,
+    path::{Path, PathBuf},
     process::ExitStatus,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
 };
 
-use tempfile::TempDir;
-
-use self::failover::FailoverRounds;
-pub use self::report::Report;
 use crate::{
-    client::Worker,
+    client::{Groups, Worker},
     convergence::settle,
-    disaster_recovery::DisasterRounds,
-    history::Record,
+    history::Histories,
     options::{CommandLine, Fault},
-    placement::Placement,
-    rounds::Rounds,
+    plan::{Action, Plan},
     servers::{Servers, ServersError},
 };
 
 /// How long anything may take when all servers are running, on a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The same for servers with a planted fault. Without their data they may never answer, and a test that waits for them
 /// need not take a minute.
 const TIMEOUT_IF_BROKEN: Duration = Duration::from_secs(8);
 
+/// How long clients continue when all servers are running again.
+const CALM: Duration = Duration::from_millis(500);
+
 /// The minimum number of registers that clients use in each round.
 const REGISTERS: u64 = 3;
+
+/// One in this many groups has a register that is used in a round. The others are quiesced.
+const BUSY_PART: u64 = 2;
 
 /// Why a test cannot be run. If a server does something wrong, this is a violation, and not an error.
 #[derive(Debug, thiserror::Error)]
@@ -50,8 +47,32 @@ pub enum Error {
     },
 }
 
-/// Runs the test, and calls `say` with a description of each round. `program` is the crash test's own binary, which
-/// also runs the servers.
+/// The result of a test.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// How many rounds were begun.
+    pub rounds: u32,
+    /// How many servers were killed.
+    pub kills: usize,
+    /// How many writes were acknowledged.
+    pub acknowledged: u64,
+    /// The violations that were found.
+    pub violations: Vec<String>,
+    /// The directory with the data and logs of the servers, if it was kept.
+    pub kept: Option<PathBuf>,
+}
+
+impl fmt::Display for Report {
+    /// Writes the last line of the output.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { rounds, kills, acknowledged, .. } = self;
+        let violations = self.violations.len();
+        write!(f, "rounds={rounds} kills={kills} acknowledged={acknowledged} violations={violations}")
+    }
+}
+
+/// Runs the test until all rounds are done, or one of them has found a violation. Calls `say` with a description of
+/// each round. `program` is the crash test's own binary, which also runs the servers.
 ///
 /// # Errors
 /// Returns an [`Error`] if the test cannot be run.
@@ -65,88 +86,97 @@ pub fn run(
         .prefix("crash-test-")
         .tempdir()
         .map_err(|source| Error::Directory { source })?;
+    let servers = start_servers(options, program, directory.path())?;
+    let addresses = servers.member_addresses();
+    let timeout = if options.broken.is_some() { TIMEOUT_IF_BROKEN } else { TIMEOUT };
+    // Servers are down for some seconds at most, so almost every call gets an answer.
+    let worker = |number| Worker::new(number, Groups::connect(&addresses, options.groups, timeout / 2), seed);
+    let mut workers: Vec<_> = (1..=options.clients).map(worker).collect();
+
+    let (histories, report) = (Histories::default(), Report::default());
+    let mut test = Test { groups: options.groups, timeout, servers, histories, report };
+    test.settle();
+    while test.report.rounds < options.rounds && test.report.violations.is_empty() {
+        test.report.rounds += 1;
+        let (round, before) = (test.report.rounds, test.report.acknowledged);
+        let plan = Plan::draw(seed, round, options.nodes);
+        test.round(&plan, &mut workers)?;
+        let acknowledged = test.report.acknowledged - before;
+        say(&format!("round {round} of {}: {plan}; acknowledged {acknowledged}", options.rounds));
+    }
+
+    let Test { servers, mut report, .. } = test;
+    drop(servers);
+    if options.keep || !report.violations.is_empty() {
+        report.kept = Some(directory.keep());
+    }
+    Ok(report)
+}
+
+fn start_servers(options: &CommandLine, program: PathBuf, directory: &Path) -> Result<Servers, ServersError> {
     let mut flags = vec![
-        format!("--tick-ms={}", options.tick_ms),
+        // An election timeout is 10 to 20 ticks, so elections fit between the faults.
+        "--tick-ms=10".to_owned(),
         format!("--groups={}", options.groups),
-        if options.failover.is_some() { "--defaults" } else { "--lose-unsynced" }.to_owned(),
+        "--lose-unsynced".to_owned(),
     ];
-    flags.extend((options.broken == Some(Fault::LyingDisk)).then(|| "--lie".to_owned()));
-    let mut servers = Servers::new(program, directory.path().to_owned(), options.nodes, flags)?;
+    if options.broken == Some(Fault::LyingDisk) {
+        flags.push("--lie".to_owned());
+    }
+    let mut servers = Servers::new(program, directory.to_owned(), options.nodes, flags)?;
     if options.broken == Some(Fault::OldCopy) {
         servers.restore_old_copies();
     }
-    let (joiner, report) = (options.nodes + 1, Report::default());
-    let test = Test { options, seed, say: &mut say, directory, servers, joiner, report };
-    if options.disaster_recovery {
-        let mut days = DisasterRounds::default();
-        test.run(|test| days.round(test))
-    } else if let Some(signal) = options.failover {
-        let mut rounds = FailoverRounds::new(&test, signal);
-        test.run(|test| rounds.round(test))
-    } else {
-        let mut rounds = Rounds::new(&test);
-        test.run(|test| rounds.round(test))
-    }
+    servers.ids().try_for_each(|id| servers.start(id))?;
+    Ok(servers)
 }
 
-/// A running test: everything that the kinds of rounds have in common.
-pub(crate) struct Test<'a> {
-    pub(crate) options: &'a CommandLine,
-    pub(crate) seed: u64,
-    pub(crate) say: &'a mut dyn FnMut(&str),
-    pub(crate) directory: TempDir,
-    pub(crate) servers: Servers,
-    /// The id of the next new server.
-    pub(crate) joiner: u64,
-    pub(crate) report: Report,
+/// A running test.
+struct Test {
+    /// The number of groups, in addition to the servers' own state.
+    groups: u64,
+    /// How long anything may take when all servers are running.
+    timeout: Duration,
+    servers: Servers,
+    histories: Histories,
+    report: Report,
 }
 
-impl Test<'_> {
-    /// Returns how long anything may take when all servers are running.
-    pub(crate) fn timeout(&self) -> Duration {
-        if self.options.broken.is_some() { TIMEOUT_IF_BROKEN } else { TIMEOUT }
+impl Test {
+    fn round(&mut self, plan: &Plan, workers: &mut [Worker]) -> Result<(), ServersError> {
+        let registers = self.registers();
+        self.play_while_clients_work(plan, workers, &registers)?;
+        self.report.acknowledged = workers.iter().map(Worker::acknowledged).sum();
+        if self.report.violations.is_empty() {
+            self.settle();
+        }
+        if self.report.violations.is_empty() {
+            let checked = self.check_registers();
+            self.report.violations.extend(checked.err());
+        }
+        Ok(())
     }
 
-    /// Starts the servers, and calls `round` until all rounds are done, or one of them has found a violation.
-    fn run(mut self, mut round: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<Report, Error> {
-        for id in 1..=self.options.nodes {
-            self.servers.start(id)?;
-        }
-        self.settle();
-        while self.report.rounds < self.options.rounds && self.report.violations.is_empty() {
-            self.report.rounds += 1;
-            round(&mut self)?;
-        }
-        drop(self.servers);
-        if self.options.keep || !self.report.violations.is_empty() {
-            self.report.kept = Some(self.directory.keep());
-        }
-        Ok(self.report)
-    }
-
-    /// Returns at least `count` registers for this round. Each round uses new ones, because a short history is checked
-    /// faster.
-    pub(crate) fn registers(&self, count: u64) -> Vec<u64> {
-        let count = count.max(REGISTERS);
+    /// Returns the registers of this round. Each round uses new ones, because a short history is checked faster.
+    fn registers(&self) -> Vec<u64> {
+        let count = (self.groups / BUSY_PART).max(REGISTERS);
         let first = u64::from(self.report.rounds) * count;
         (first..first + count).collect()
     }
 
-    /// Lets clients write and read these registers until `meanwhile` has returned. Returns its result, and the
-    /// operations of all clients, whose times are counted from `start`.
+    /// Lets clients write and read these registers until the plan has ended, and records their operations.
     ///
-    /// `meanwhile` is called after the first write, so that there is something to lose even on a busy machine. If no
-    /// write is acknowledged in time, that is a violation.
-    pub(crate) fn while_clients_work<T>(
+    /// The plan begins after the first write, so that there is something to lose even on a busy machine. If no write is
+    /// acknowledged in time, that is a violation.
+    fn play_while_clients_work(
         &mut self,
+        plan: &Plan,
         workers: &mut [Worker],
         registers: &[u64],
-        start: Instant,
-        meanwhile: impl FnOnce(&mut Self) -> T,
-    ) -> (T, Record) {
+    ) -> Result<(), ServersError> {
         let (has_written, stop) = (AtomicBool::new(false), AtomicBool::new(false));
-        let deadline = Instant::now() + self.timeout();
-        let (result, records) = thread::scope(|scope| {
+        let (start, deadline) = (self.histories.start(), Instant::now() + self.timeout);
+        let (played, records) = thread::scope(|scope| {
             let work = |worker| {
                 scope.spawn(|| Worker::work(worker, registers, || start.elapsed(), &has_written, &stop))
             };
@@ -157,44 +187,60 @@ impl Test<'_> {
             if !has_written.load(Ordering::Relaxed) {
                 self.report.violations.push("all servers run, and no write is acknowledged".to_owned());
             }
-            let result = meanwhile(self);
+            let played = self.play(plan);
             stop.store(true, Ordering::Relaxed);
-            (result, working.into_iter().map(thread::ScopedJoinHandle::join).collect::<Vec<_>>())
+            (played, working.into_iter().map(thread::ScopedJoinHandle::join).collect::<Vec<_>>())
         });
-        let mut operations = Record::new();
         for record in records {
             match record {
-                Ok(Ok(record)) => operations.extend(record),
-                Ok(Err(finding)) => self.report.violations.push(finding.to_string()),
+                Ok(Ok(record)) => self.histories.add(record),
+                Ok(Err(error)) => self.report.violations.push(format!("a client was told: {error}")),
                 Err(_) => self.report.violations.push("a client of this test has panicked".to_owned()),
             }
         }
-        (result, operations)
+        played
     }
 
-    /// Kills these servers. Records a violation if one of them had already ended.
-    pub(crate) fn kill(&mut self, servers: &[u64]) {
-        for id in servers {
-            let ended = self.servers.kill(*id);
-            self.report.violations.extend(ended.map(|status| ended_by_itself(*id, status)));
+    fn play(&mut self, plan: &Plan) -> Result<(), ServersError> {
+        for step in &plan.steps {
+            thread::sleep(step.after);
+            for &id in &step.servers {
+                match step.action {
+                    Action::Kill => self.kill(id),
+                    Action::Start => self.servers.start(id)?,
+                    Action::Pause => self.servers.pause(id),
+                    Action::Resume => self.servers.resume(id),
+                }
+            }
+        }
+        thread::sleep(CALM);
+        Ok(())
+    }
+
+    /// Kills a server. Records a violation if it had already ended.
+    fn kill(&mut self, id: u64) {
+        match self.servers.kill(id) {
+            None => self.report.kills += 1,
+            Some(status) => self.report.violations.push(ended_by_itself(id, status)),
         }
     }
 
     /// Waits until the servers have reached the same state. All of them are running.
-    pub(crate) fn settle(&mut self) {
-        let timeout = self.timeout();
-        let unsettled = settle(&mut self.servers, self.options.groups, timeout).err();
-        self.report.violations.extend(unsettled.map(|unsettled| unsettled.to_string()));
+    fn settle(&mut self) {
+        let settled = settle(&mut self.servers, self.groups, self.timeout);
+        self.report.violations.extend(settled.err());
         let ended = self.servers.ended();
         self.report.violations.extend(ended.into_iter().map(|(id, status)| ended_by_itself(id, status)));
     }
 
-    /// Reads all registers.
-    pub(crate) fn read(&self) -> Result<impl Fn(u64) -> u64 + use<>, String> {
-        let placement = Placement::of(&self.servers.member_addresses(), self.options.groups, self.timeout());
-        placement
+    /// Reads all registers, and checks them together with the answers that the clients have got.
+    fn check_registers(&mut self) -> Result<(), String> {
+        let call = self.histories.now();
+        let groups = Groups::connect(&self.servers.member_addresses(), self.groups, self.timeout);
+        let read = groups
             .read()
-            .map_err(|error| format!("all servers run, and the registers cannot be read: {error}"))
+            .map_err(|error| format!("all servers run, and the registers cannot be read: {error}"))?;
+        self.histories.check(call, read)
     }
 }
 

@@ -1,7 +1,7 @@
 //! One of the servers, in its own process: a normal [`Server`] with a disk that can be made to fail.
 //!
 //! The crash test sends requests to its standard input, one in each line, and reads the answers from its standard
-//! output: `role`, `state GROUP`, `values GROUP`, `remove ADDRESS`, `transfer ADDRESS`, `backup FILE`, `start NAME`, `panic MESSAGE`.
+//! output: `state GROUP`, `values`, `heap`, `transfer ADDRESS`, `start NAME`, `panic MESSAGE`.
 
 use std::{
     error::Error,
@@ -18,24 +18,18 @@ use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
     Consistency, Group, Server,
-    admin::{AdminError, Operation},
-    consensus::Status,
     logging::{self, Level},
-    node::StopReason,
     server::ServerError,
 };
 use stats_alloc::INSTRUMENTED_SYSTEM;
 
-use crate::{placement::name_of, registers::Registers};
+use crate::registers::Registers;
 
-/// How long a change of the membership may take. After that, the crash test asks again.
+/// How long a request may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The answer of a server that should remove another one, if that is not a member of the cluster.
-pub(crate) const GONE: &str = "gone";
-
-/// The answer of a server for a group that has no replica on it.
-pub(crate) const ELSEWHERE: &str = "elsewhere";
+/// The answer of a server for a group that has no replica on it. That needs more than three servers.
+pub(crate) const NO_REPLICA: &str = "no replica";
 
 /// How long a faulty disk holds back writes that it has reported as durable.
 const LIE: Duration = Duration::from_millis(100);
@@ -50,12 +44,9 @@ pub struct Arguments {
     /// The address for clients and other servers.
     #[arg(long)]
     pub listen: String,
-    /// The initial members of the cluster.
+    /// The members of the cluster.
     #[arg(long, value_delimiter = ',')]
     pub cluster: Vec<String>,
-    /// Members of the cluster that it should join.
-    #[arg(long, value_delimiter = ',')]
-    pub join: Vec<String>,
     /// The length of a tick, in milliseconds.
     #[arg(long, default_value_t = 50)]
     pub tick_ms: u64,
@@ -74,9 +65,6 @@ pub struct Arguments {
     /// Run for the soak test: log less, and keep few entries in memory.
     #[arg(long)]
     pub soak: bool,
-    /// Run as a user's program does: with the default sizes, few log messages, and a planned stop at SIGTERM.
-    #[arg(long)]
-    pub defaults: bool,
 }
 
 /// Runs a server until its standard input is closed.
@@ -87,16 +75,10 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let requests = requests();
     let mut builder = Server::open(arguments.data)
         .listen(arguments.listen)
-        .logger(logging::to_stderr(if arguments.soak || arguments.defaults {
-            Level::Info
-        } else {
-            Level::Debug
-        }))
+        .cluster(arguments.cluster)
+        .logger(logging::to_stderr(if arguments.soak { Level::Info } else { Level::Debug }))
         .configure(|config| {
             config.node.tick = Duration::from_millis(arguments.tick_ms);
-            if arguments.defaults {
-                return;
-            }
             // Segments and snapshots are small, so that there are many of them.
             config.node.compact_after_bytes = 32 << 10;
             config.node.keep_entries = 64;
@@ -114,18 +96,7 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
             if arguments.lie { LossyFileSystem::lying(LIE) } else { LossyFileSystem::new(Duration::ZERO) };
         builder = builder.configure(|config| config.disk.file_system = Arc::new(files));
     }
-    if !arguments.cluster.is_empty() {
-        builder = builder.cluster(arguments.cluster);
-    }
-    for member in arguments.join {
-        // If there was a server at this address before, its data is gone.
-        builder = builder.join(member).take_over();
-    }
     let server = Arc::new(builder.start(Registers::default())?);
-    if arguments.defaults {
-        let server = Arc::clone(&server);
-        thread::spawn(move || std::process::exit(server.run_until_signal().map_or(1, |()| 0)));
-    }
     let groups = Arc::new(RwLock::new(Vec::new()));
     // This waits until the other servers agree that the groups exist. They may send requests to this server in the
     // meantime.
@@ -141,14 +112,17 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
                 if let Some(started) = starting.take_if(|starting| starting.is_finished()) {
                     started.join().map_err(|_| "the thread that starts groups has panicked")??;
                 }
-                if let Some(reason) =
-                    server.stop_reason().filter(|reason| !matches!(reason, StopReason::Requested))
-                {
+                if let Some(reason) = server.stop_reason() {
                     return Err(reason.into());
                 }
             }
         }
     }
+}
+
+/// Returns the name of a group. Groups are counted from 1, because 0 stands for the servers' own state.
+pub(crate) fn group_name(group: u64) -> String {
+    format!("registers {group}")
 }
 
 fn start_groups(
@@ -157,7 +131,7 @@ fn start_groups(
     groups: &RwLock<Vec<Group<Registers>>>,
 ) -> Result<(), ServerError> {
     for group in 1..=count {
-        let group = server.group(name_of(group)).start(Registers::default())?;
+        let group = server.group(group_name(group)).start(Registers::default())?;
         groups.write().push(group);
     }
     Ok(())
@@ -166,17 +140,12 @@ fn start_groups(
 #[expect(clippy::print_stdout, reason = "the crash test reads it")]
 fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str) {
     match request.split_once(' ') {
-        Some(("remove", address)) => println!("{}", removal(server, address)),
-        Some(("transfer", address)) => {
-            println!("{}", outcome(&mut server.admin().group("main").transfer(address)));
-        }
-        Some(("backup", file)) => println!("{}", outcome(&mut server.admin().backup(file))),
+        Some(("transfer", address)) => println!("{}", transfer(server, address)),
         Some(("start", name)) => println!("{}", start_group(server, name)),
         Some(("panic", message)) => println!("{}", panic_in_read(server, message.to_owned())),
-        Some(("values", group)) => println!("{}", values(server, groups, group.parse().unwrap_or_default())),
         Some(("state", group)) => println!("{}", state(server, groups, group.parse().unwrap_or_default())),
         None if request == "heap" => println!("{}", heap_bytes()),
-        None if request == "role" => println!("{}", server.server_status().main.role),
+        None if request == "values" => println!("{}", values(server)),
         _ => println!("what is {request}?"),
     }
 }
@@ -185,6 +154,12 @@ fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str
 fn heap_bytes() -> usize {
     let stats = INSTRUMENTED_SYSTEM.stats();
     stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)
+}
+
+/// Makes the server at `address` the leader of the servers' own state.
+fn transfer(server: &Server<Registers>, address: &str) -> String {
+    let transferred = server.admin().group("main").transfer(address).wait(TIMEOUT);
+    transferred.map_or_else(|error| error.to_string(), |()| "done".to_owned())
 }
 
 fn start_group(server: &Server<Registers>, name: &str) -> String {
@@ -211,43 +186,15 @@ fn state(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) 
         Some(None) => return "not started".to_owned(),
         Some(Some(group)) => group,
     };
-    let Some(status) = group.status() else { return ELSEWHERE.to_owned() };
+    let Some(status) = group.status() else { return NO_REPLICA.to_owned() };
+    let voters = status.core.membership.voters.nodes().count();
     let digest = group.with_consistency(Consistency::Local).read(Registers::digest);
-    digest.map_or_else(|error| error.to_string(), |digest| format!("{digest} {}", voters(status.core)))
+    digest.map_or_else(|error| error.to_string(), |digest| format!("{digest} {voters}"))
 }
 
-/// Returns the value of each register in the replica on this server: `1=7 4=9`.
-fn values(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) -> String {
-    let values = match group.checked_sub(1).map(|position| groups.get(position)) {
-        None => server.with_consistency(Consistency::Local).read(Registers::to_string),
-        Some(Some(group)) if group.status().is_some() => {
-            group.with_consistency(Consistency::Local).read(Registers::to_string)
-        }
-        Some(_) => return String::new(),
-    };
-    values.unwrap_or_default()
-}
-
-/// Returns how many replicas vote, or 0 if this one does not, or if the membership is being changed.
-fn voters(core: Status) -> usize {
-    let voters = core.membership.voters;
-    let is_settled = voters.incoming.contains(core.id) && voters.outgoing.nodes().is_empty();
-    if is_settled { voters.incoming.nodes().len() } else { 0 }
-}
-
-fn removal(server: &Server<Registers>, address: &str) -> String {
-    let removed = server.admin().remove(address).wait(TIMEOUT);
-    // Before a server refuses to remove another one, it gets the current list of addresses.
-    let is_gone = || server.addresses().iter().all(|(_, listed)| listed != address);
-    match removed {
-        Ok(()) => "done".to_owned(),
-        Err(AdminError::Refused(_)) if is_gone() => GONE.to_owned(),
-        Err(error) => error.to_string(),
-    }
-}
-
-fn outcome(operation: &mut Operation) -> String {
-    operation.wait(TIMEOUT).map_or_else(|error| error.to_string(), |()| "done".to_owned())
+/// Returns the value of each register in this server's own state: `1=7 4=9`.
+fn values(server: &Server<Registers>) -> String {
+    server.with_consistency(Consistency::Local).read(Registers::to_string).unwrap_or_default()
 }
 
 /// Returns the lines of the standard input. At its end the process exits, so that it does not keep running after the

@@ -1,10 +1,11 @@
 //! The servers of a cluster as child processes, which can be killed, paused and started again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, BufRead as _, BufReader, Write as _},
     net::TcpListener,
+    ops::{Range, RangeInclusive},
     path::{Path, PathBuf},
     process::{Child, ChildStdin, Command, ExitStatus, Stdio},
     sync::{
@@ -12,14 +13,14 @@ use std::{
         mpsc,
     },
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The range of ports. It is below the ports that operating systems use for outgoing connections. Otherwise, such a
 /// connection could use the port of a server that is being restarted.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
+const PORTS: Range<u16> = 20_000..32_000;
 
 /// Why servers cannot be run.
 #[derive(Debug, thiserror::Error)]
@@ -44,14 +45,7 @@ pub struct Servers {
     program: PathBuf,
     directory: PathBuf,
     flags: Vec<String>,
-    /// The addresses of all servers that were ever members of the cluster.
     addresses: BTreeMap<u64, String>,
-    /// The addresses of the initial members, in the form in which all of them get the list.
-    bootstrap: String,
-    /// The initial members that have never lost their data.
-    initial_members: BTreeSet<u64>,
-    /// The current members.
-    members: Vec<u64>,
     running: BTreeMap<u64, Process>,
     /// Whether killed servers start again with older data.
     restores_old_copies: bool,
@@ -75,19 +69,13 @@ impl Servers {
         count: u64,
         flags: Vec<String>,
     ) -> Result<Self, ServersError> {
-        let members: Vec<_> = (1..=count).collect();
-        let address = |id: &u64| Ok((*id, free_address()?));
-        let addresses: BTreeMap<_, _> = members.iter().map(address).collect::<Result<_, ServersError>>()?;
-        let bootstrap = addresses.values().cloned().collect::<Vec<_>>().join(",");
-        let initial_members = members.iter().copied().collect();
+        let address = |id: u64| free_address().map(|address| (id, address));
+        let addresses = (1..=count).map(address).collect::<Result<BTreeMap<_, _>, _>>()?;
         Ok(Self {
             program,
             directory,
             flags,
             addresses,
-            bootstrap,
-            initial_members,
-            members,
             running: BTreeMap::new(),
             restores_old_copies: false,
         })
@@ -99,10 +87,9 @@ impl Servers {
         self.restores_old_copies = true;
     }
 
-    /// Returns the members of the cluster.
-    #[must_use]
-    pub fn members(&self) -> &[u64] {
-        &self.members
+    /// Returns the ids of all servers.
+    pub(crate) fn ids(&self) -> RangeInclusive<u64> {
+        1..=self.addresses.len() as u64
     }
 
     /// Returns the address of server `id`.
@@ -111,10 +98,10 @@ impl Servers {
         self.addresses.get(&id).map_or("", String::as_str)
     }
 
-    /// Returns the addresses of the members.
+    /// Returns the addresses of all servers, in the order of their ids.
     #[must_use]
     pub fn member_addresses(&self) -> Vec<String> {
-        self.members.iter().map(|id| self.address(*id).to_owned()).collect()
+        self.addresses.values().cloned().collect()
     }
 
     /// Returns the log file of server `id`.
@@ -147,7 +134,7 @@ impl Servers {
         let output = File::options().create(true).append(true).open(&log).map_err(failed(id, &log))?;
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--data").arg(self.data(id)).args(["--listen", self.address(id)]);
-        command.args(self.join_address(id)).args(&self.flags);
+        command.arg("--cluster").arg(self.member_addresses().join(",")).args(&self.flags);
         // When this process ends in any way, the pipe is closed, and the server ends too.
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(output).spawn();
         let mut child = child.map_err(failed(id, &self.program))?;
@@ -161,57 +148,6 @@ impl Servers {
         Ok(())
     }
 
-    /// Returns the arguments with which a new server joins the cluster. A server that has data ignores them.
-    fn join_address(&self, id: u64) -> Vec<String> {
-        if self.initial_members.contains(&id) {
-            return vec!["--cluster".to_owned(), self.bootstrap.clone()];
-        }
-        let others = self.members.iter().filter(|member| **member != id);
-        others.flat_map(|other| ["--join".to_owned(), self.address(*other).to_owned()]).collect()
-    }
-
-    /// Starts a new server, which joins the cluster.
-    ///
-    /// # Errors
-    /// Returns a [`ServersError`].
-    pub fn add(&mut self, id: u64) -> Result<(), ServersError> {
-        self.addresses.insert(id, free_address()?);
-        self.members.push(id);
-        self.start(id)
-    }
-
-    /// Starts a new cluster, after the old one has lost all its data. The first of `members` already has the data of
-    /// the new cluster, and the others join it.
-    ///
-    /// # Errors
-    /// Returns a [`ServersError`].
-    pub fn reset(&mut self, members: Vec<u64>) -> Result<(), ServersError> {
-        for id in std::mem::take(&mut self.members) {
-            self.empty(id)?;
-            // Otherwise, many rounds would fill the disk.
-            let log = self.log(id);
-            fs::remove_file(&log).map_err(failed(id, &log))?;
-        }
-        members.into_iter().try_for_each(|id| self.add(id))
-    }
-
-    /// Kills a server that was removed from the cluster.
-    pub fn forget(&mut self, id: u64) {
-        self.members.retain(|member| *member != id);
-        self.kill(id);
-    }
-
-    /// Kills server `id`, and removes its data.
-    ///
-    /// # Errors
-    /// Returns [`ServersError::Start`] if the data cannot be removed.
-    pub fn empty(&mut self, id: u64) -> Result<(), ServersError> {
-        self.kill(id);
-        self.initial_members.remove(&id);
-        let data = self.data(id);
-        fs::remove_dir_all(&data).map_err(failed(id, &data))
-    }
-
     /// Kills server `id` at once (`kill -9`), if it is running. If it had already ended, returns its exit status.
     pub fn kill(&mut self, id: u64) -> Option<ExitStatus> {
         let mut process = self.running.remove(&id)?;
@@ -223,17 +159,6 @@ impl Servers {
             self.exchange_data(id);
         }
         status
-    }
-
-    /// Sends SIGTERM to server `id`, and waits for its end. Returns its exit status, or `None` if it had to be killed after
-    /// `timeout`.
-    pub fn terminate(&mut self, id: u64, timeout: Duration) -> Option<ExitStatus> {
-        self.signal(id, Signal::TERM);
-        let begin = Instant::now();
-        while self.ended().iter().all(|(ended, _)| *ended != id) && begin.elapsed() < timeout {
-            thread::sleep(Duration::from_millis(10));
-        }
-        self.kill(id)
     }
 
     /// Replaces the data by the backup, and keeps a backup of the current data for the next time.

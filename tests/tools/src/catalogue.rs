@@ -19,7 +19,7 @@ pub(crate) struct Mutant {
     pub(crate) file: String,
     /// What goes wrong, in one sentence.
     pub(crate) wrong: String,
-    /// The row in `docs/known-bugs.md` with the same bug, if there is one.
+    /// The id of the same bug, if it is a known one. `raft/consensus/tests/known_bugs/main.rs` explains the ids.
     pub(crate) known_bug: Option<String>,
     /// The check that must catch it, unless any check is sufficient.
     pub(crate) check: Option<String>,
@@ -138,12 +138,24 @@ mod tests {
         }
     }
 
+    /// Returns the comment lines of all `.rs` files at or below `path`.
+    fn comments(path: &Path) -> String {
+        if path.is_dir() && !path.ends_with("target") {
+            fs::read_dir(path).unwrap().map(|entry| comments(&entry.unwrap().path())).collect()
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(path).unwrap();
+            text.lines().filter(|line| line.trim_start().starts_with("//")).collect()
+        } else {
+            String::new()
+        }
+    }
+
     #[test]
     fn every_known_bug_that_a_mutant_brings_back_has_its_row() {
-        let table = fs::read_to_string(root().join("docs/known-bugs.md")).unwrap();
+        let text = ["raft", "tests"].map(|folder| comments(&root().join(folder))).concat();
         for mutant in load(&root()).unwrap() {
             if let Some(bug) = &mutant.known_bug {
-                assert!(table.contains(&format!("\n| {bug} | ")), "{}: there is no row {bug}", mutant.name);
+                assert!(text.contains(&format!(" {bug}: ")), "{}: no comment describes {bug}", mutant.name);
             }
         }
     }

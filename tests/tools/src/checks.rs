@@ -39,10 +39,11 @@ const BUILD_MAX: Duration = Duration::from_secs(3600);
 /// The numbers of seeds for the checks whose tests run too few by themselves to find a rare fault.
 const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 
-const NODES: &[&str] = &["-p", "quorate", "--all-features", "--test", "nodes"];
+const SYSTEM: &[&str] = &["-p", "system-tests", "--all-features", "--test", "system"];
+const SIMULATE: &[&str] = &["-p", "quorate-simulator", "--features", "command", "--bin", "simulate"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 26] = [
+const CHECKS: [Check; 19] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },
@@ -51,30 +52,23 @@ const CHECKS: [Check; 26] = [
     Check { name: "log_unit", target: &["-p", "quorate-log", "--lib"], module: None },
     Check { name: "node_unit", target: &["-p", "quorate-node", "--all-features", "--lib"], module: None },
     Check { name: "unit", target: &["-p", "quorate", "--all-features", "--lib"], module: None },
-    Check { name: "runtime", target: NODES, module: Some("runtime::") },
-    Check { name: "typed", target: NODES, module: Some("typed::") },
-    Check { name: "failures", target: NODES, module: Some("failures::") },
-    Check { name: "versions", target: NODES, module: Some("program_versions::") },
-    Check { name: "real_servers", target: NODES, module: Some("server::") },
-    Check { name: "roles", target: NODES, module: Some("roles::") },
-    Check { name: "tcp", target: NODES, module: Some("tcp::") },
+    Check { name: "simulated", target: SYSTEM, module: Some("simulated::") },
+    Check { name: "real", target: SYSTEM, module: Some("real::") },
     Check {
         name: "formats",
         target: &["-p", "quorate", "--all-features", "--test", "formats"],
         module: None,
     },
-    Check { name: "os", target: &["-p", "quorate-simulator", "--test", "os"], module: None },
     Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
-    Check { name: "whole_nodes", target: &["-p", "quorate-simulator", "--test", "known_bugs"], module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
-    Check { name: "simulation", target: &["-p", "simulate", "--test", "clusters"], module: Some("seeds::") },
-    Check { name: "log_time", target: &["-p", "simulate", "--test", "clusters"], module: Some("log_time::") },
-    Check { name: "plans", target: &["-p", "simulate", "--test", "clusters"], module: Some("plans::") },
+    Check { name: "simulation", target: SIMULATE, module: Some("tests::seeds::") },
+    Check { name: "log_time", target: SIMULATE, module: Some("tests::log_time::") },
+    Check { name: "plans", target: SIMULATE, module: Some("tests::plans::") },
     Check { name: "maelstrom", target: &["-p", "quorate-maelstrom", "--test", "node"], module: None },
     Check { name: "randomized", target: &["-p", "quorate-consensus", "--test", "randomized"], module: None },
     Check {
         name: "threads",
-        target: &["--manifest-path", "benches/peers/Cargo.toml", "-p", "exploration", "--test", "threads"],
+        target: &["--manifest-path", "tests/models/Cargo.toml", "--test", "threads"],
         module: None,
     },
 ];
@@ -122,7 +116,6 @@ impl Check {
         let mut command = Command::new(&program.executable);
         let mut parts = test.into_iter().flat_map(|test| test.split('@'));
         command.args(parts.next().or(self.module)).current_dir(&program.package);
-        command.args(self.target.contains(&"simulate").then_some("--include-ignored"));
         command.envs(parts.next().map(|case| ("QUORATE_CASE", case)));
         command.env("RUST_BACKTRACE", "0").env("TMPDIR", &copy.temporary);
         command.env(switches::VARIABLE, mutant.map(switches::key).unwrap_or_default());
@@ -153,9 +146,7 @@ impl Check {
             // Without debug information, a mutant builds in a third of the time.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
         if self.target.contains(&"simulate") {
-            for package in
-                ["quorate", "quorate-env", "quorate-log", "quorate-node", "quorate-simulator", "simulate"]
-            {
+            for package in ["quorate", "quorate-env", "quorate-log", "quorate-node", "quorate-simulator"] {
                 command.args(["--config", &format!("profile.dev.package.{package}.opt-level=1")]);
             }
         }

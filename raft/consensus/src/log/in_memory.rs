@@ -376,6 +376,9 @@ mod tests {
         assert_eq!((runs.base(), runs.last_id()), (EntryId::new(3, 17), EntryId::new(3, 17)));
     }
 
+    /// H6: Entries that had been written and applied were never freed, because the remaining entries were stored in the
+    /// same buffer.
+    /// <https://github.com/etcd-io/etcd/issues/7746>
     #[test]
     fn h6_what_is_released_is_oldest_first_and_no_more_than_allowed() {
         let mut runs = three_runs();

@@ -102,6 +102,13 @@ mod tests {
         MajorityConfig::new((1..=count).map(NodeId).collect())
     }
 
+    /// B8: The commit index was computed incorrectly: with too few voters in clusters of even size, from an unsorted
+    /// list of positions, up to an index that no voter had reached, or with learners counted as voters.
+    /// <https://github.com/databendlabs/openraft/issues/1802>
+    /// <https://github.com/hashicorp/raft/commit/163a55f>
+    /// <https://github.com/databendlabs/openraft/commit/d60f1e85>
+    /// <https://github.com/databendlabs/openraft/commit/beb0302b>
+    /// <https://github.com/Mininglamp-OSS/octo-im/issues/43>
     #[test]
     fn b8_one_and_two_voters_need_all_of_them() {
         assert_eq!(voters(1).quorum_value(|_| 7), Some(7));

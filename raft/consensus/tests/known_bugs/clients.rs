@@ -10,8 +10,9 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ForwardOutcome> {
     cluster.node(id).forwards.drain(..).map(|forward| forward.outcome).collect()
 }
 
-/// In another implementation, a client received the error "no leader", which suggests that nothing has happened. But
-/// its write was committed later.
+/// I1: A client received the error "no leader", which suggests that nothing has happened. But its write was committed
+/// later.
+/// <https://github.com/RedisLabs/redisraft/issues/23>
 #[test]
 fn i1_proposal_whose_leader_is_gone_is_unknown() {
     let mut cluster = Cluster::of(3);
@@ -36,7 +37,7 @@ fn i1_proposal_whose_leader_is_gone_is_unknown() {
 /// In another implementation, a proposal was refused and appeared in the log anyway, or was accepted without appearing
 /// there.
 #[test]
-fn i1_refusals_are_final_and_said() {
+fn i1_refusals_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
     assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
     cluster.elect(1);
@@ -55,7 +56,7 @@ fn i1_refusals_are_final_and_said() {
 /// A forwarded proposal that was not sent yet when the leader is lost cannot be in any log. So the client gets
 /// an immediate refusal, which says that the proposal had no effect.
 #[test]
-fn i1_proposal_that_never_left_is_refused() {
+fn i1_proposal_that_was_never_sent_is_refused() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.node(3).raw().propose("kept back").unwrap();
@@ -83,8 +84,8 @@ fn i1_proposals_from_peers_keep_the_leaders_limits() {
     assert!(cluster.network.in_flight.iter().any(refused));
 }
 
-/// In another implementation, a follower forwarded a proposal to the leader, and the message arrived twice. The command
-/// was appended twice.
+/// I2: A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended twice.
+/// <https://github.com/RedisLabs/redisraft/issues/13>
 #[test]
 fn i2_forwarded_proposal_that_comes_twice() {
     let mut cluster = Cluster::of(3);
@@ -120,7 +121,7 @@ fn i2_forwarded_proposal_is_for_one_term() {
 /// numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored them for the rest
 /// of the term.
 #[test]
-fn i2_follower_that_starts_again_is_heard() {
+fn i2_proposals_of_a_restarted_follower_are_accepted() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let mut expected = Vec::new();
@@ -141,8 +142,9 @@ fn i2_follower_that_starts_again_is_heard() {
     assert_eq!(cluster.applied(1), expected);
 }
 
-/// In another implementation, a node passed messages addressed to itself to the transport, which could not deliver them
-/// or delivered them in an endless loop.
+/// I5: A node passed messages addressed to itself to the transport, which could not deliver them or delivered them in
+/// an endless loop.
+/// <https://github.com/etcd-io/raft/commit/f215eff>
 #[test]
 fn i5_nobody_sends_to_itself() {
     // The network of the test harness refuses such messages, so the simulation checks this too.
@@ -172,9 +174,12 @@ fn i5_nobody_sends_to_itself() {
     assert!(matches!(cluster.refused.pop(), Some(StepError::Misdirected { .. })));
 }
 
-/// In another implementation, a leader computed a command from its current state. Before the command was appended,
-/// another node led for a while and changed the state, and then the first node was elected again. The outdated command
-/// overwrote the other leader's changes.
+/// J25: A leader computed a command from its current state. Before the command was appended, another node led for a
+/// while and changed the state, and then the first node was elected again. The outdated command overwrote the other
+/// leader's changes.
+/// <https://github.com/nats-io/nats-server/issues/8370>
+///
+/// A proposal can be limited to one term, with `RawNode::propose_in_term` or `Handle::propose_in_term`.
 #[test]
 fn j25_command_from_an_earlier_leadership() {
     let mut cluster = Cluster::of(3);

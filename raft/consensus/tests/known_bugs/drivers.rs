@@ -162,7 +162,7 @@ fn restart_with_applied_changes_and_no_snapshot_keeps_the_members() {
 }
 
 #[test]
-fn restart_with_empty_state_restores_the_snapshot_and_repeats_no_kept_entry() {
+fn restart_with_empty_state_restores_the_snapshot_and_repeats_no_entry() {
     let mut cluster = Cluster::with_voters(&[1]);
     let node = cluster.node(1);
     for command in ["a", "b", "c"] {
@@ -276,7 +276,7 @@ fn entries_or_snapshot_that_were_not_written_are_an_error() {
 }
 
 #[test]
-fn vote_that_was_not_written_is_an_error_even_if_a_later_one_is_in_progress() {
+fn unwritten_vote_is_an_error_even_if_a_later_one_is_in_progress() {
     let mut node = Node::start(3, MemStorage::with_voters([1, 2, 3].map(NodeId)), LogIndex::ZERO);
     for candidate in [1, 2] {
         let request =

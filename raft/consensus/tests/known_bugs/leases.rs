@@ -57,11 +57,11 @@ fn f1_lease_before_the_first_commit_of_the_term() {
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
 }
 
-/// In another implementation, leases could be enabled without CheckQuorum. But only with CheckQuorum do followers
-/// refuse to vote while they hear from a leader. So the followers could elect a new leader while the old one still
-/// answered reads from its lease.
+/// F3: Leases could be enabled without CheckQuorum. But only with CheckQuorum do followers refuse to vote while they
+/// hear from a leader. So the followers could elect a new leader while the old one still answered reads from its lease.
+/// <https://github.com/tikv/raft-rs/issues/141>
 #[test]
-fn f3_leases_need_loyal_followers() {
+fn f3_leases_need_check_quorum() {
     let mut config = Config::new(NodeId(1), 1);
     config.lease_reads = true;
     config.check_quorum = false;
@@ -75,9 +75,12 @@ fn f3_leases_need_loyal_followers() {
     assert_eq!(without.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsOff));
 }
 
-/// In another implementation, a leader asked another node to start an election, to transfer its leadership, but still
-/// trusted its own lease. In such an election, voters do not wait for the lease to expire. So the old leader answered
-/// reads with old data after the new one had accepted writes.
+/// F4: A leader asked another node to start an election, to transfer its leadership, but still trusted its own lease.
+/// In such an election, voters do not wait for the lease to expire. So the old leader answered reads with old data
+/// after the new one had accepted writes.
+/// <https://github.com/tikv/raft-rs/issues/234>
+/// <https://github.com/etcd-io/etcd/issues/12704>
+/// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
 fn f4_lease_while_leadership_is_handed_over() {
     let mut cluster = cluster_with_lease();
@@ -94,8 +97,13 @@ fn f4_lease_while_leadership_is_handed_over() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// In another implementation, a lease began when the leader received the heartbeat response, not when it sent the
-/// heartbeat.
+/// F5: A lease lasted longer than the followers respected it. It was measured from the heartbeat response instead of
+/// the request, the leader's clock was slower than the followers' clocks, or the leader's process had been paused.
+/// <https://github.com/tikv/tikv/issues/964>
+/// <https://github.com/sofastack/sofa-jraft/issues/25>
+/// <https://github.com/sofastack/sofa-jraft/issues/26>
+/// <https://github.com/hashicorp/raft/issues/108>
+/// <https://github.com/baidu/braft/issues/463>
 #[test]
 fn f5_lease_begins_when_the_heartbeat_is_sent() {
     let mut cluster = cluster_with_lease();
@@ -125,7 +133,7 @@ fn f5_clocks_run_at_different_rates() {
 /// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease that had
 /// expired long ago.
 #[test]
-fn f5_process_stood_still() {
+fn f5_process_was_paused() {
     let mut cluster = cluster_with_lease();
     cluster.tick(1, 1);
     cluster.deliver(|m| kind(m) == "heartbeat");
@@ -141,9 +149,10 @@ fn f5_process_stood_still() {
     assert_eq!(lease_read(&mut cluster), None, "what was answered before the pause says nothing of now");
 }
 
-/// In another implementation, an operator told the followers to forget their leader. They elected a new one
-/// immediately, while the old leader still answered reads from its lease. The same can happen when a voter forgets its
-/// leader because it has received a message with a newer term.
+/// F7: An operator told the followers to forget their leader. They elected a new one immediately, while the old leader
+/// still answered reads from its lease. The same can happen when a voter forgets its leader because it has received a
+/// message with a newer term.
+/// <https://github.com/etcd-io/raft/issues/78>
 #[test]
 fn f7_leader_with_a_lease_is_not_forgotten() {
     let mut cluster = cluster_with_lease();
@@ -161,7 +170,7 @@ fn f7_leader_with_a_lease_is_not_forgotten() {
 /// An earlier version of this library had this bug: a voter that received a message with a newer term forgot its
 /// leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
 #[test]
-fn f7_newer_term_frees_nobody_from_a_lease() {
+fn f7_voter_respects_a_lease_despite_a_newer_term() {
     let mut cluster = cluster_with_lease();
     cluster.isolate(1);
     cluster.tick(1, 2 * ELECTION - 3);
@@ -195,8 +204,9 @@ fn f7_newer_term_frees_nobody_from_a_lease() {
     assert!(cluster.leads(2) || cluster.leads(3));
 }
 
-/// In another implementation, during a leadership transfer, the old leader answered reads without checking that the new
-/// leader had not been elected yet.
+/// F9: During a leadership transfer, the old leader answered reads without checking that the new leader had not been
+/// elected yet.
+/// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
 fn f9_read_while_leadership_is_handed_over() {
     for is_replaced in [false, true] {
@@ -226,7 +236,7 @@ fn f9_read_while_leadership_is_handed_over() {
 /// In another implementation, the leader used its lease again after a transfer had failed. But the `TimeoutNow` message
 /// was still in transit, and could make the target start an election in spite of the lease.
 #[test]
-fn g5_word_to_stand_outlives_the_transfer() {
+fn g5_lease_is_not_used_while_timeout_now_may_still_arrive() {
     let mut cluster = cluster_with_lease();
     cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
     let word = take_word_to_stand(&mut cluster);

@@ -25,9 +25,11 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
-/// In another implementation, a node lost its disk and rejoined under its old id with an empty log. It voted for a
-/// candidate that lacked a committed entry. Before, this node's copy had been part of the majority that committed the
-/// entry.
+/// C17: A node lost its disk and rejoined under its old id with an empty log. It voted for a candidate that lacked a
+/// committed entry. Before, this node's copy had been part of the majority that committed the entry.
+/// <https://github.com/rethinkdb/rethinkdb/issues/5289>
+/// <https://github.com/nexi-lab/nexus/issues/3939>
+/// <https://github.com/databendlabs/openraft/issues/2002>
 #[test]
 fn c17_wiped_node_elects_nobody() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
@@ -42,8 +44,10 @@ fn c17_wiped_node_elects_nobody() {
     assert_eq!((cluster.applied(2), cluster.applied(3)), (cluster.applied(1), cluster.applied(1)));
 }
 
-/// An earlier version of this library had this bug: a node forgot after a restart that its disk had lost entries. Then
-/// it voted for a candidate without one of these entries.
+/// J32: A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a candidate
+/// without a committed entry, and an acknowledged write was lost.
+///
+/// An earlier version of this library had this bug.
 #[test]
 fn j32_restored_node_remembers_its_loss_across_restarts() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.restore_older_disk(2, 1));
@@ -108,7 +112,7 @@ fn c17_wiped_node_votes_when_a_later_leader_has_restored_it() {
 /// had enough entries, but different ones. A heartbeat contains only the commit index, so the node treated its own
 /// entries as committed.
 #[test]
-fn restored_node_takes_no_other_entry_for_committed() {
+fn restored_node_does_not_commit_its_conflicting_entries() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2], &[1, 1, 2], &[1, 1, 1]]);
     cluster.elect(1);
     cluster.pass(2);
@@ -135,7 +139,7 @@ fn restored_node_takes_no_other_entry_for_committed() {
 /// can prevent that. But when the node with the committed entry comes back, both sides must report the problem, and the
 /// cluster must continue.
 #[test]
-fn loss_that_nobody_was_told_of_is_named_by_both_sides() {
+fn conflict_after_an_unnoticed_loss_is_reported_by_both_sides() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1, 1], &[1, 1]]);
     cluster.crash(1);
     cluster.elect(2);
@@ -164,7 +168,7 @@ fn with_a_leader_that_lacks_committed_entries() -> Cluster {
 }
 
 #[test]
-fn committed_entries_beyond_the_end_of_the_leaders_log_are_named_by_both_sides() {
+fn committed_entries_that_the_leader_lacks_are_reported_by_both_sides() {
     let cluster = with_a_leader_that_lacks_committed_entries();
     let said: Vec<_> = cluster.refused.iter().map(ToString::to_string).collect();
     for who in ["this node", "n1"] {

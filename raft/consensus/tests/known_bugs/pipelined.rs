@@ -7,10 +7,13 @@ fn append(from: u64, term: u64, previous: EntryId, entries: Entries) -> quorate_
     envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
 }
 
-/// In another implementation, in a cluster with a single node, the leader committed and applied an entry, and answered
-/// the client, before the entry was durable on its disk.
+/// C1: In a cluster with a single node, the leader committed and applied an entry, and answered the client, before the
+/// entry was durable on its disk.
+/// <https://github.com/etcd-io/etcd/issues/14370>
+/// <https://github.com/etcd-io/etcd/issues/10508>
+/// <https://github.com/etcd-io/etcd/issues/14413>
 #[test]
-fn c1_alone_and_not_durable() {
+fn c1_sole_voter_commits_only_durable_entries() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -29,8 +32,9 @@ fn c1_alone_and_not_durable() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (3, 2));
 }
 
-/// In another implementation, a client's entry was written, and then a new leader replaced it. The node compared the
-/// term only afterwards, did not notice the replacement, and reported success to the client.
+/// B10: A client's entry was written, and then a new leader replaced it. The node compared the term only afterwards,
+/// did not notice the replacement, and reported success to the client.
+/// <https://github.com/redpanda-data/redpanda/issues/3003>
 #[test]
 fn b10_write_ends_when_its_entry_is_replaced() {
     let mut cluster = Cluster::of(3);
@@ -52,8 +56,9 @@ fn b10_write_ends_when_its_entry_is_replaced() {
     );
 }
 
-/// In another implementation, entries that were being written to disk shared a buffer with the log in memory. When new
-/// entries were appended, the data changed during the write.
+/// B15: Entries that were being written to disk shared a buffer with the log in memory. When new entries were appended,
+/// the data changed during the write.
+/// <https://github.com/etcd-io/raft/issues/33>
 #[test]
 fn b15_what_a_ready_holds_never_changes() {
     let mut cluster = Cluster::of(1);
@@ -72,8 +77,9 @@ fn b15_what_a_ready_holds_never_changes() {
     assert_eq!((cluster.terms(1), held), (vec![1, 2, 2], vec![run_after(0, &[1, 1, 1])]));
 }
 
-/// In another implementation, a new leader counted its own copy of its first entry towards the majority while that
-/// entry was still being written.
+/// C2: A new leader counted its own copy of its first entry towards the majority while that entry was still being
+/// written.
+/// <https://github.com/databendlabs/openraft/commit/a9f696a9>
 #[test]
 fn c2_leader_counts_itself_when_it_has_written() {
     let mut cluster = Cluster::of(3);
@@ -96,8 +102,11 @@ fn c2_leader_counts_itself_when_it_has_written() {
     assert_eq!(cluster.status(1).applied, LogIndex(1));
 }
 
-/// In another implementation, a follower received an empty append, or a duplicate, while it was still writing the
-/// entries before it. It acknowledged these entries at once, before they were durable.
+/// C3: A follower received an empty append, or a duplicate, while it was still writing the entries before it. It
+/// acknowledged these entries at once, before they were durable.
+/// <https://github.com/yugabyte/yugabyte-db/issues/32875>
+/// <https://github.com/databendlabs/openraft/commit/ee460f37>
+/// <https://github.com/etcd-io/etcd/issues/12589>
 #[test]
 fn c3_acknowledgement_waits_for_the_write() {
     let mut cluster = Cluster::of(3);
@@ -111,9 +120,10 @@ fn c3_acknowledgement_waits_for_the_write() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
-/// In another implementation, a new leader replaced entries, and then another one restored the original entries, while
-/// all three writes were still in progress. When the first write finished, the node assumed that the last one had
-/// finished too (an ABA problem).
+/// C4: A new leader replaced entries, and then another one restored the original entries, while all three writes were
+/// still in progress. When the first write finished, the node assumed that the last one had finished too (an ABA
+/// problem).
+/// <https://github.com/etcd-io/raft/issues/8>
 #[test]
 fn c4_same_entries_come_back_while_they_are_written() {
     let mut cluster = Cluster::of(3);
@@ -157,8 +167,9 @@ fn c4_durable_entries_are_replaced() {
     assert_eq!(cluster.status(1).durable, LogIndex(3));
 }
 
-/// In another implementation, while a batch of committed entries was still being applied, the next batch was computed
-/// as if these entries did not exist.
+/// C6: While a batch of committed entries was still being applied, the next batch was computed as if these entries did
+/// not exist.
+/// <https://github.com/etcd-io/raft/commit/2e0653d>
 #[test]
 fn c6_pages_of_committed_entries_while_none_is_applied() {
     let mut cluster = Cluster::with_config(1, |config| config.overrides.max_committed_bytes_per_ready = 20);
@@ -177,8 +188,8 @@ fn c6_pages_of_committed_entries_while_none_is_applied() {
     assert_eq!(cluster.applied(1), commands);
 }
 
-/// In another implementation, the storage reported finished writes out of order. An older report then overwrote the
-/// progress of a newer one.
+/// C7: The storage reported finished writes out of order. An older report then overwrote the progress of a newer one.
+/// <https://github.com/databendlabs/openraft/issues/1960>
 #[test]
 fn c7_reports_of_writes_in_the_wrong_order() {
     let mut cluster = Cluster::of(3);
@@ -196,8 +207,10 @@ fn c7_reports_of_writes_in_the_wrong_order() {
     assert_eq!(cluster.status(1).durable, LogIndex(2));
 }
 
-/// In another implementation, the leader read entries for a follower in the background. Before the read finished, the
-/// leader had stepped down or the follower had been removed. The node used the result anyway, and crashed.
+/// C9: The leader read entries for a follower in the background. Before the read finished, the leader had stepped down
+/// or the follower had been removed. The node used the result anyway, and crashed.
+/// <https://github.com/tikv/raft-rs/issues/465>
+/// <https://github.com/tikv/raft-rs/issues/462>
 #[test]
 fn c9_leader_changes_between_reading_and_sending() {
     let mut cluster = Cluster::of(3);
@@ -215,10 +228,14 @@ fn c9_leader_changes_between_reading_and_sending() {
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2] && cluster.applied(id).is_empty()));
 }
 
-/// In another implementation, a leader was allowed to apply committed entries that were not yet durable on its own
-/// disk. It kept doing so after it had become a follower. After a crash, its state machine was ahead of its log.
+/// C10: A leader was allowed to apply committed entries that were not yet durable on its own disk. It kept doing so
+/// after it had become a follower. After a crash, its state machine was ahead of its log.
+/// <https://github.com/tikv/raft-rs/issues/537>
+/// <https://github.com/tikv/raft-rs/issues/543>
+/// <https://github.com/tikv/raft-rs/issues/561>
+/// <https://github.com/tikv/tikv/issues/16796>
 #[test]
-fn c10_nothing_is_applied_that_a_crash_takes_away() {
+fn c10_only_durable_entries_are_applied() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -244,8 +261,9 @@ fn c10_nothing_is_applied_that_a_crash_takes_away() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// In another implementation, a node started an election while it was still writing entries to disk, and could never
-/// win it.
+/// C19: A node started an election while it was still writing entries to disk, and could never win it.
+/// <https://github.com/canonical/raft/commit/634cb11>
+/// <https://github.com/canonical/raft/commit/4fbd3c0>
 #[test]
 fn c19_candidate_whose_entries_are_still_being_written() {
     let mut cluster = Cluster::of(3);
@@ -267,8 +285,9 @@ fn c19_candidate_whose_entries_are_still_being_written() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// In another implementation, a follower's term or role changed while it was writing the entries of an append. The
-/// response was then sent with the new term or role, although it answered a request from the old term.
+/// C20: A follower's term or role changed while it was writing the entries of an append. The response was then sent
+/// with the new term or role, although it answered a request from the old term.
+/// <https://github.com/canonical/raft/commit/35479fc>
 #[test]
 fn c20_term_changes_while_entries_are_written() {
     let mut cluster = Cluster::of(3);

@@ -9,8 +9,14 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
 }
 
-/// In another implementation, a new leader answered a read before it had committed an entry in its own term. It did not
-/// know yet which entries its predecessor had committed, and returned old data.
+/// F1: A new leader answered a read before it had committed an entry in its own term. It did not know yet which entries
+/// its predecessor had committed, and returned old data.
+/// <https://github.com/etcd-io/etcd/issues/7331>
+/// <https://github.com/RedisLabs/redisraft/issues/18>
+/// <https://github.com/RedisLabs/redisraft/issues/19>
+/// <https://github.com/RedisLabs/redisraft/issues/22>
+/// <https://github.com/jmsadair/raft/issues/65>
+/// <https://github.com/adjoint-io/raft/issues/41>
 #[test]
 fn f1_read_before_the_first_commit_of_the_term() {
     let mut cluster = Cluster::of(3);
@@ -34,10 +40,12 @@ fn f1_read_before_the_first_commit_of_the_term() {
     assert_eq!(outcomes(&mut cluster, 2), [ReadOutcome::At(LogIndex(3))]);
 }
 
-/// An earlier version of this library had this bug: each round of reads restarted the timer after which lost appends
-/// are sent again. With a read in every tick, this timer never expired.
+/// J29: The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted this timer,
+/// so under a constant load of reads, lost appends were never sent again.
+///
+/// An earlier version of this library had this bug.
 #[test]
-fn j29_reads_in_every_tick_stop_no_resending() {
+fn j29_lost_appends_are_sent_again_despite_reads_in_every_tick() {
     for heartbeat_ticks in 1..=9 {
         let mut cluster = Cluster::with_config(3, |config| config.heartbeat_ticks = heartbeat_ticks);
         cluster.elect(1);
@@ -53,10 +61,13 @@ fn j29_reads_in_every_tick_stop_no_resending() {
     }
 }
 
-/// In another implementation, a leader had been replaced without noticing it. It used a delayed heartbeat response,
-/// sent before it was replaced, to confirm a read that had started afterwards.
+/// F2: A leader had been replaced without noticing it. It used a delayed heartbeat response, sent before it was
+/// replaced, to confirm a read that had started afterwards.
+/// <https://github.com/etcd-io/etcd/issues/20418>
+/// <https://github.com/etcd-io/raft/issues/397>
+/// <https://github.com/antflydb/antfly/issues/599>
 #[test]
-fn f2_old_answers_release_no_new_read() {
+fn f2_old_answers_confirm_no_new_read() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.read(1);
@@ -83,7 +94,7 @@ fn f2_old_answers_release_no_new_read() {
 
 /// A delayed response does not undo what a later one from the same follower has confirmed.
 #[test]
-fn f2_old_answer_takes_nothing_back() {
+fn f2_old_answer_undoes_no_confirmation() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.read(1);
@@ -101,7 +112,7 @@ fn f2_old_answer_takes_nothing_back() {
 
 /// A response to a round of heartbeats that the leader has not started yet confirms nothing, neither now nor later.
 #[test]
-fn f2_answer_to_a_round_to_come() {
+fn f2_answer_to_a_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let echo = 1_000_u64.to_be_bytes().to_vec().into();
@@ -115,7 +126,7 @@ fn f2_answer_to_a_round_to_come() {
 /// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so responses
 /// confirmed the wrong reads.
 #[test]
-fn f2_question_that_comes_twice() {
+fn f2_read_request_that_arrives_twice() {
     let mut cluster = Cluster::of(5);
     cluster.elect(1);
     cluster.read(3);
@@ -180,8 +191,11 @@ fn f2_reads_that_share_a_round_are_all_confirmed_by_it() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1)); 3]);
 }
 
-/// In another implementation, a read was dropped without an error when there was no leader, or when the leader did not
-/// respond.
+/// F6: A read was dropped without an error when there was no leader, or when the leader did not respond.
+/// <https://github.com/restatedev/restate/issues/2950>
+/// <https://github.com/tikv/raft-rs/issues/569>
+/// <https://github.com/tikv/raft-rs/issues/169>
+/// <https://github.com/etcd-io/etcd/issues/9893>
 #[test]
 fn f6_every_read_ends() {
     let mut cluster = Cluster::of(3);
@@ -201,9 +215,9 @@ fn f6_every_read_ends() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// In another implementation, reads that a leader could not confirm stayed in memory forever.
+/// F8: Reads that a leader could not confirm stayed in memory forever.
 #[test]
-fn f8_reads_end_with_the_office() {
+fn f8_reads_end_when_the_leader_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -214,8 +228,8 @@ fn f8_reads_end_with_the_office() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::Lost; 5]);
 }
 
-/// In another implementation, the majority required to confirm a read was computed incorrectly in clusters with one or
-/// two nodes.
+/// F10: The majority required to confirm a read was computed incorrectly in clusters with one or two nodes.
+/// <https://github.com/databendlabs/openraft/commit/d60f1e85>
 #[test]
 fn f10_reads_in_clusters_of_one_two_and_four() {
     let mut alone = Cluster::of(1);
@@ -319,8 +333,11 @@ impl SlowNetwork {
     }
 }
 
-/// An earlier version of this library had this bug: a follower gave up a read after an election timeout, although the
-/// read needs two round trips, and each of them may take almost that long.
+/// F11: On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than the two
+/// round trips that they need.
+///
+/// An earlier version of this library had this bug: a follower gave up a read after an election timeout, although each
+/// round trip may take almost that long.
 #[test]
 fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
     for voters in [3, 5, 7] {

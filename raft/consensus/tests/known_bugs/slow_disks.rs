@@ -5,10 +5,15 @@ use quorate_consensus::{NodeId, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
 
-/// In another implementation, the disk of the leader hung, so it could no longer commit anything. But it kept sending
-/// heartbeats, so no other node started an election.
+/// A17: The disk of the leader hung, so it could no longer commit anything. But it kept sending heartbeats, so no other
+/// node started an election.
+/// <https://github.com/hashicorp/raft/issues/503>
+/// <https://github.com/hashicorp/raft/issues/612>
+/// <https://github.com/hashicorp/raft/issues/614>
+/// <https://github.com/hashicorp/raft/issues/666>
+/// <https://github.com/hashicorp/raft/issues/683>
 #[test]
-fn a17_leader_whose_disk_hangs_makes_way() {
+fn a17_leader_whose_disk_hangs_is_replaced() {
     const STALL: u32 = 30;
     let mut cluster = Cluster::with_config(3, |config| config.overrides.write_stall_ticks = Some(STALL));
     cluster.elect(1);
@@ -48,9 +53,10 @@ fn a17_node_whose_disk_hangs_is_not_elected() {
     assert!((2..=3).all(|id| cluster.term(id) == 0), "and nobody's term has changed");
 }
 
-/// In another implementation, a voter's election timer kept running while the vote was being written to a slow disk. As
-/// soon as it had sent the vote, the voter timed out and campaigned against the leader that it had just helped to
-/// elect.
+/// A20: A voter's election timer kept running while the vote was being written to a slow disk. As soon as it had sent
+/// the vote, the voter timed out and campaigned against the leader that it had just helped to elect.
+/// <https://github.com/apache/ratis/issues/130>
+/// <https://github.com/redpanda-data/redpanda/issues/45>
 #[test]
 fn a20_vote_that_takes_long_to_write() {
     for seed in 0..20 {

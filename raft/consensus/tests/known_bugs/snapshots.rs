@@ -31,8 +31,11 @@ fn n3_needs_a_snapshot() -> Cluster {
     cluster
 }
 
-/// In another implementation, a follower crashed while it was receiving a snapshot. The leader waited for it forever,
-/// and sent it nothing else.
+/// D1: A follower crashed while it was receiving a snapshot. The leader waited for it forever, and sent it nothing
+/// else.
+/// <https://github.com/etcd-io/etcd/issues/10225>
+/// <https://github.com/dgraph-io/dgraph/issues/2707>
+/// <https://github.com/vesoft-inc/nebula/issues/1769>
 #[test]
 fn d1_receiver_dies() {
     let mut cluster = n3_needs_a_snapshot();
@@ -76,8 +79,9 @@ fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
     assert_eq!(progress.covered(), LogIndex(3), "the log goes on from there");
 }
 
-/// In another implementation, a snapshot contained exactly the leader's last entry. The leader did not recognize that
-/// the follower was up to date, and kept probing it.
+/// D2: A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower was up to
+/// date, and kept probing it.
+/// <https://github.com/etcd-io/etcd/issues/10308>
 #[test]
 fn d2_snapshot_up_to_the_last_entry() {
     let mut cluster = n3_needs_a_snapshot();
@@ -86,8 +90,9 @@ fn d2_snapshot_up_to_the_last_entry() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// In another implementation, while the leader was sending a snapshot, the follower received the missing entries in
-/// another way, but not all that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
+/// D3: While the leader was sending a snapshot, the follower received the missing entries in another way, but not all
+/// that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
+/// <https://github.com/etcd-io/raft/issues/110>
 #[test]
 fn d3_follower_catches_up_short_of_the_snapshot() {
     let mut cluster = forgetful();
@@ -111,8 +116,8 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// In another implementation, a single Ready contained both a snapshot and committed entries. It was not defined which
-/// of them to apply first.
+/// D4: A single Ready contained both a snapshot and committed entries. It was not defined which of them to apply first.
+/// <https://github.com/etcd-io/etcd/issues/14721>
 #[test]
 fn d4_no_entries_to_apply_beside_a_snapshot() {
     let mut cluster = Cluster::of(3);
@@ -139,8 +144,9 @@ fn d4_no_entries_to_apply_beside_a_snapshot() {
     assert_eq!(cluster.status(1).applied, LogIndex(6));
 }
 
-/// In another implementation, a node installed a snapshot but kept the log entries that the snapshot replaced. After a
-/// crash, these old entries were back.
+/// D5: A node installed a snapshot but kept the log entries that the snapshot replaced. After a crash, these old
+/// entries were back.
+/// <https://github.com/databendlabs/openraft/commit/674e78aa>
 #[test]
 fn d5_conflicting_entries_below_a_snapshot() {
     let mut cluster = Cluster::with_logs(&[&[1, 2, 2, 2, 2, 2], &[1], &[1]]);
@@ -159,8 +165,8 @@ fn d5_conflicting_entries_below_a_snapshot() {
     assert_eq!(cluster.status(1).last_index, LogIndex(4));
 }
 
-/// In another implementation, a node installed a snapshot although its last entry contradicted an entry that the node
-/// had already committed.
+/// D6: A node installed a snapshot although its last entry contradicted an entry that the node had already committed.
+/// <https://github.com/databendlabs/openraft/issues/1892>
 #[test]
 fn d6_snapshot_that_contradicts_the_commit() {
     let mut cluster = Cluster::of(3);
@@ -172,8 +178,12 @@ fn d6_snapshot_that_contradicts_the_commit() {
     assert_eq!(cluster.applied(1), ["a"], "nothing was restored");
 }
 
-/// In another implementation, a leader had compacted its whole log. When it met a follower whose position it did not
-/// know, it never found out the position, or sent one snapshot after another.
+/// D8: A leader had compacted its whole log. When it met a follower whose position it did not know, it never found out
+/// the position, or sent one snapshot after another.
+/// <https://github.com/databendlabs/openraft/issues/1828>
+/// <https://github.com/apache/ratis/issues/1567>
+/// <https://github.com/apache/ratis/issues/420>
+/// <https://github.com/apache/ratis/issues/137>
 #[test]
 fn d8_leader_without_entries_meets_an_unknown_follower() {
     let mut cluster = Cluster::with_spares_and_config(3, 1, forget);
@@ -212,10 +222,11 @@ fn snapshots_sent(cluster: &mut Cluster, ticks: u32) -> usize {
     sent
 }
 
-/// In another implementation, a client was waiting for a proposal when the node installed a snapshot that covered the
-/// proposal's index. The client waited forever, or the node crashed.
+/// D10: A client was waiting for a proposal when the node installed a snapshot that covered the proposal's index. The
+/// client waited forever, or the node crashed.
+/// <https://github.com/databendlabs/openraft/issues/1761>
 #[test]
-fn d10_proposal_disappears_into_a_snapshot() {
+fn d10_snapshot_covers_a_waiting_proposal() {
     let mut cluster = forgetful();
     cluster.elect(1);
     cluster.propose(3, "from n3");
@@ -230,11 +241,11 @@ fn d10_proposal_disappears_into_a_snapshot() {
     assert_eq!(outcomes, [ForwardOutcome::Unknown]);
 }
 
-/// In another implementation, a leader was replaced and then elected again while a snapshot that it had sent was still
-/// in transit. It confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the
-/// new term.
+/// D13: A leader was replaced and then elected again while a snapshot that it had sent was still in transit. It
+/// confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the new term.
+/// <https://github.com/scylladb/scylladb/issues/29092>
 #[test]
-fn d13_snapshot_of_an_earlier_term_in_office() {
+fn d13_snapshot_from_an_earlier_term_of_the_same_leader() {
     let mut cluster = n3_needs_a_snapshot();
     let old = hold_snapshot(&mut cluster);
     cluster.isolate(3);
@@ -269,8 +280,12 @@ fn hold_snapshot(cluster: &mut Cluster) -> Envelope {
     (0..10).find_map(|_| tick()).unwrap()
 }
 
-/// In another implementation, a receiver rejected a snapshot in the middle of a stream but did not read the remaining
-/// bytes. It then interpreted them as the next messages on the connection.
+/// D14: A receiver rejected a snapshot in the middle of a stream but did not read the remaining bytes. It then
+/// interpreted them as the next messages on the connection.
+/// <https://github.com/hashicorp/raft/issues/212>
+///
+/// By design: over TCP, each snapshot uses its own connection, which is closed afterwards. The sender waits until the
+/// receiver has accepted the snapshot before it sends the data. The node itself receives only complete snapshots.
 #[test]
 fn d14_refused_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::of(3);
@@ -281,8 +296,12 @@ fn d14_refused_snapshot_leaves_nothing_behind() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
 }
 
-/// In another implementation, a node voted, started an election, or created its own snapshot while it was replacing its
-/// log with a snapshot from the leader.
+/// D15: A node voted, started an election, or created its own snapshot while it was replacing its log with a snapshot
+/// from the leader.
+/// <https://github.com/canonical/raft/commit/af1a2d0>
+/// <https://github.com/canonical/raft/commit/2edd2c6>
+/// <https://github.com/canonical/raft/commit/2a38d3d>
+/// <https://github.com/databendlabs/openraft/commit/eed681d5>
 #[test]
 fn d15_nobody_is_elected_while_installing() {
     let mut cluster = Cluster::of(3);
@@ -304,8 +323,9 @@ fn d15_nobody_is_elected_while_installing() {
     );
 }
 
-/// In another implementation, a second snapshot was received while the first one was still being written. When the
-/// first write finished, the node assumed that the second snapshot was stored.
+/// C8: A second snapshot was received while the first one was still being written. When the first write finished, the
+/// node assumed that the second snapshot was stored.
+/// <https://github.com/tikv/raft-rs/issues/417>
 #[test]
 fn c8_second_snapshot_while_the_first_is_written() {
     let mut cluster = Cluster::of(3);
@@ -318,7 +338,8 @@ fn c8_second_snapshot_while_the_first_is_written() {
     assert_eq!((cluster.status(1).durable, cluster.status(1).applied), (LogIndex(20), LogIndex(20)));
 }
 
-/// In another implementation, a node was restarted while it was receiving a snapshot, and could not start again.
+/// D17: A node was restarted while it was receiving a snapshot, and could not start again.
+/// <https://github.com/logcabin/logcabin/issues/174>
 #[test]
 fn d17_restart_while_installing() {
     let mut cluster = n3_needs_a_snapshot();
@@ -348,9 +369,11 @@ fn d18_no_snapshot_over_a_broken_link() {
     assert!(!said.iter().any(|line| line.contains("SnapshotRequest")), "{said:?}");
 }
 
-/// In another implementation, the leader kept sending snapshots to a follower that was down or could not install them.
+/// D18: The leader kept sending snapshots to a follower that was down or could not install them.
+/// <https://github.com/redpanda-data/redpanda/issues/3245>
+/// <https://github.com/canonical/raft/commit/da4a4c1>
 #[test]
-fn d18_one_snapshot_at_a_time_and_none_to_the_dead() {
+fn d18_one_snapshot_at_a_time_and_none_to_a_follower_that_is_down() {
     let mut cluster = n3_needs_a_snapshot();
     let sent: usize = (0..15).map(|_| snapshots_lost_in_a_tick(&mut cluster)).sum();
     assert_eq!(sent, 1);
@@ -369,17 +392,20 @@ fn snapshots_lost_in_a_tick(cluster: &mut Cluster) -> usize {
     lost
 }
 
-/// In another implementation, a node crashed when it received an empty snapshot, which covers no entries.
+/// D19: A node crashed when it received an empty snapshot, which covers no entries.
+/// <https://github.com/nats-io/nats-server/issues/3844>
+/// <https://github.com/etcd-io/raft/issues/370>
 #[test]
-fn d19_snapshot_of_nothing() {
+fn d19_empty_snapshot() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::ZERO));
     assert_eq!(cluster.status(1).last_index, LogIndex::ZERO);
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=0"]);
 }
 
-/// In another implementation, a candidate ignored a snapshot from the leader of its own term. The leader had already
-/// compacted the entries that the candidate needed, so it could not catch up.
+/// J5: A candidate ignored a snapshot from the leader of its own term. The leader had already compacted the entries
+/// that the candidate needed, so it could not catch up.
+/// <https://github.com/rabbitmq/ra/issues/607>
 #[test]
 fn j5_candidate_takes_the_snapshot_of_the_winner() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
@@ -394,7 +420,7 @@ fn j5_candidate_takes_the_snapshot_of_the_winner() {
 
 /// A storage replaces an entry that it cannot read with the snapshot of another node.
 #[test]
-fn entries_that_were_compacted_before_they_were_applied_are_restored_from_storage() {
+fn compacted_entries_that_were_not_applied_are_restored_from_storage() {
     let mut storage = MemStorage::with_voters((1..=3).map(NodeId));
     let hard_state = Some(HardState { term: Term(1), commit: LogIndex(4), ..HardState::default() });
     storage.append(&log_of(&[1, 1, 1, 1, 1])).unwrap();

@@ -173,10 +173,11 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
     (failures, reads_left.load(Ordering::Relaxed) > reads)
 }
 
-/// In another implementation, reading the log failed while the leader was building an append. The leader treated the
-/// error as an empty result, and the append claimed that no entries come before its own.
+/// B14: Reading the log failed while the leader was building an append. The leader treated the error as an empty
+/// result, and the append claimed that no entries come before its own.
+/// <https://github.com/databendlabs/openraft/issues/1795>
 #[test]
-fn b14_read_that_fails_is_no_end_of_the_log() {
+fn b14_failed_read_is_not_treated_as_empty() {
     for reads in 0.. {
         let disk = disk(&[1; 6], 1, 3);
         let (failures, has_failed) = lead(disk.clone(), Reader::new(&disk), reads);
@@ -189,8 +190,10 @@ fn b14_read_that_fails_is_no_end_of_the_log() {
     }
 }
 
-/// In another implementation, the storage returned one entry more than requested. As a result, the next batch of
-/// committed entries started too late, and the commit index moved backwards.
+/// C5: The storage returned one entry more than requested. As a result, the next batch of committed entries started too
+/// late, and the commit index moved backwards.
+/// <https://github.com/etcd-io/raft/commit/8ecce32>
+/// <https://github.com/cockroachdb/cockroach/issues/28918>
 #[test]
 fn c5_storage_gives_more_than_it_was_asked_for() {
     let disk = disk(&[1; 6], 1, 3);
@@ -216,10 +219,18 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
     lead(disk.clone(), generous(&disk), usize::MAX);
 }
 
-/// In another implementation, a file of the storage was damaged, incomplete or missing, and the node treated it as an
-/// empty file. It then deleted the remaining files, or voted as if it were a new node.
+/// C21: A file of the storage was damaged, incomplete or missing, and the node treated it as an empty file. It then
+/// deleted the remaining files, or voted as if it were a new node.
+/// <https://github.com/nats-io/nats-server/issues/7556>
+/// <https://github.com/nats-io/nats-server/issues/3844>
+/// <https://github.com/nats-io/nats-server/issues/3870>
+/// <https://github.com/RedisLabs/redisraft/issues/654>
+/// <https://github.com/camunda/camunda/issues/6894>
+///
+/// A node does not start if a part of its storage is missing, damaged or unreadable. A server first repairs what it
+/// can. For a disk that has lost everything, see C17.
 #[test]
-fn c21_what_a_disk_has_lost_is_missed() {
+fn c21_node_with_incomplete_storage_does_not_start() {
     let start = |disk: &MemStorage, applied, reads| {
         let reader = Reader::new(disk);
         reader.reads_left.store(reads, Ordering::Relaxed);

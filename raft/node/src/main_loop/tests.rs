@@ -201,6 +201,9 @@ impl Bench {
     }
 }
 
+/// I7: Client requests and messages from peers shared one queue. A flood of requests delayed the heartbeats until the
+/// followers elected another leader.
+/// <https://github.com/databendlabs/openraft/commit/1f3bf203>
 #[test]
 fn i7_a_flood_of_clients_keeps_neither_peers_nor_ticks_waiting() {
     let mut bench = Bench::new(3);
@@ -304,6 +307,10 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
     assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
 }
 
+/// I6: The timer thread kept running after the node had been stopped. In another implementation, ticks were lost while
+/// the main loop was busy.
+/// <https://github.com/databendlabs/openraft/commit/f41729a1>
+/// <https://github.com/etcd-io/raft/commit/6315e22>
 #[test]
 fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
     let mut bench = Bench::new(1);
@@ -318,8 +325,9 @@ fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
     assert_eq!(queued.try_take(), refused);
 }
 
-/// In another library, messages from peers and reports of the node's own threads used the same bounded queue. When it
-/// was full, the thread that made a snapshot waited for the loop, and the loop waited for that thread.
+/// J27: Messages from peers and reports from the node's own threads shared one bounded queue. When it was full, the
+/// main loop and these threads waited for each other (a deadlock).
+/// <https://github.com/deventlab/d-engine/issues/413>
 #[test]
 fn j27_full_queue_of_messages_keeps_no_report_waiting() {
     let mut bench = Bench::with_options(

@@ -286,7 +286,7 @@ fn damage_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
         let file = durable(&disk, &[1; PAGE_BYTES]);
         disk.zero_page(Path::new(LOG), 0).unwrap();
         file.write_all_at(&[2; PAGE_BYTES], 0).unwrap();
-        disk.fail_next(Operation::SyncData, Fault::Io);
+        disk.fail_next(Operation::SyncData, Fault::Broken);
         assert!(file.sync_data().is_err());
         let is_lost = contents(&disk).contains(&0);
         assert_eq!(!disk.damaged_files().is_empty(), is_lost, "seed {seed}");

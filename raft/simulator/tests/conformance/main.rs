@@ -68,7 +68,7 @@ fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
 }
 
 #[test]
-fn each_flaw_breaks_its_sentence() {
+fn each_flaw_breaks_its_rule() {
     let mut missed = Vec::new();
     for (flaw, words) in buggy_storages::ALL {
         let found = broken_rules(*flaw);
@@ -86,7 +86,7 @@ fn each_flaw_breaks_its_sentence() {
 }
 
 #[test]
-fn all_broken_sentences_are_reported_with_what_was_seen() {
+fn all_broken_rules_are_reported_with_what_was_seen() {
     let broken = check_durable(with_flaw(Flaw::LastIsExcluded)).unwrap_err();
     assert!(broken.sentences().len() > 1);
     let report = broken.to_string();

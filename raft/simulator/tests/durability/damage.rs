@@ -192,7 +192,7 @@ fn flipped_bit_in_a_closed_log_is_refused_or_harmless() {
 }
 
 #[test]
-fn flipped_bit_in_a_killed_log_costs_at_most_the_last_sync() {
+fn flipped_bit_in_a_killed_log_loses_at_most_the_last_sync() {
     flip_every_byte("flipped_bit_in_a_killed_log", false);
 }
 

@@ -13,8 +13,10 @@ fn vote_request() -> Message {
     Message::VoteRequest { last: EntryId::new(1, 9), priority: 0, committed: None, transfer: false }
 }
 
-/// In another implementation, a vote was sent although it could not be written. After a restart the node did not
-/// remember it, and voted for another candidate in the same term.
+/// J2: A node sent a vote although storing it had failed. After a restart, it voted for another candidate in the same
+/// term.
+/// <https://github.com/sofastack/sofa-jraft/issues/1243>
+/// <https://github.com/nats-io/nats-server/issues/8290>
 #[test]
 fn j2_vote_that_was_not_written_is_not_given() {
     for operation in [Operation::Write, Operation::SyncData] {
@@ -43,8 +45,10 @@ fn vote_fails(operation: Operation, seed: u64) {
     });
 }
 
-/// In another implementation, entries that a new leader had replaced were still in a cache or in the queue of writes.
-/// They came back when a write failed and was repeated.
+/// J11: Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared when a
+/// failed write was repeated.
+/// <https://github.com/nats-io/nats-server/issues/8149>
+/// <https://github.com/rabbitmq/ra/commit/85cfe271>
 #[test]
 fn j11_replaced_entries_do_not_come_back() {
     for seed in 0..8 {
@@ -75,8 +79,9 @@ fn j11_replaced_entries_do_not_come_back() {
     }
 }
 
-/// In another implementation, a failed sync was repeated and then succeeded, because the operating system had dropped
-/// the pages that it could not write. Data was acknowledged that was lost.
+/// J12: A failed `fsync` was repeated and reported success, because the operating system had dropped the pages that it
+/// could not write. The node acknowledged entries that were not on its disk.
+/// <https://github.com/rostamlabs/rostam/issues/94>
 #[test]
 fn j12_sync_that_succeeds_after_a_failure_proves_nothing() {
     for seed in 0..8 {

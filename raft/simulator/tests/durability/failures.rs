@@ -50,7 +50,7 @@ fn signal_at_every_operation_loses_nothing() {
 
 /// This does not include failed syncs. After a failed sync, nothing is known about the log.
 #[test]
-fn full_disk_refuses_and_then_takes_the_same_without_a_restart() {
+fn full_disk_refuses_a_write_and_accepts_it_later_without_a_restart() {
     let mut refusals = 0;
     for seed in seeds(30) {
         let actions = actions(seed);

@@ -163,7 +163,7 @@ fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
 }
 
 #[test]
-fn all_disks_full_refuse_writes_answer_reads_elect_leaders_and_go_on_when_there_is_room() {
+fn cluster_with_full_disks_refuses_only_writes_until_there_is_room() {
     let mut cluster = Cluster::of_three();
     cluster.assert_writes();
     cluster.fill(&[0, 1, 2]);
@@ -196,7 +196,7 @@ fn leader_whose_disk_is_full_hands_over_to_a_node_with_room() {
 }
 
 #[test]
-fn follower_whose_disk_is_full_holds_nobody_up_and_catches_up_when_there_is_room() {
+fn follower_whose_disk_is_full_delays_nobody_and_catches_up_later() {
     let mut cluster = Cluster::of_three();
     cluster.assert_writes();
     let follower = (cluster.leader() + 1) % 3;

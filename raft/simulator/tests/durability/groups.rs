@@ -73,7 +73,7 @@ fn crash_at_every_operation_leaves_every_group_what_was_acknowledged() {
 }
 
 #[test]
-fn failure_at_every_operation_costs_no_group_anything() {
+fn failure_at_every_operation_loses_nothing_of_any_group() {
     for seed in seeds(1) {
         let deeds = deeds_of(seed);
         at_each("failure_at_every_operation", seed, operations(seed, &deeds), |operation| {

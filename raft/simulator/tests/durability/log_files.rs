@@ -91,7 +91,7 @@ fn c21_damaged_file_is_refused_and_nothing_is_touched() {
 
 /// In another implementation, a node started although a file was missing, and voted as if it were a new one.
 #[test]
-fn c21_missing_file_is_no_empty_one() {
+fn c21_missing_file_is_not_treated_as_empty() {
     let directory = directory();
     write_log(directory.path());
     let good = contents(directory.path());
@@ -107,8 +107,10 @@ fn c21_missing_file_is_no_empty_one() {
     assert!(open(directory.path()).is_err(), "only the snapshot is left");
 }
 
-/// In another implementation, the latest snapshot of a node was damaged. The node used an older one that still existed,
-/// and applied the entries after the latest one to it.
+/// J14: The latest snapshot was damaged, and the node used an older one instead. It then applied the entries that
+/// follow the latest snapshot, and skipped those between the two.
+/// <https://github.com/nats-io/nats-server/issues/7620>
+/// <https://github.com/camunda/camunda/issues/3573>
 #[test]
 fn j14_older_snapshot_is_no_substitute_for_a_damaged_one() {
     let directory = directory();
@@ -166,7 +168,7 @@ fn c23_tail_is_replaced_across_files() {
 
 /// In another implementation, a full file was closed while writes to it were not finished, and they were lost.
 #[test]
-fn c23_file_is_left_while_writes_are_under_way() {
+fn c23_file_is_closed_while_writes_are_in_progress() {
     let directory = directory();
     let mut storage = open(directory.path()).unwrap();
     // Many writes are staged for one sync, and fill several files.

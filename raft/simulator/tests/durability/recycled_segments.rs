@@ -62,7 +62,7 @@ fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
 /// lost, so that old frames follow the last new one, or it is there, or some of its pages and sectors are old and some
 /// are new.
 #[test]
-fn frames_of_an_earlier_life_never_come_back() {
+fn old_frames_of_a_reused_file_never_come_back() {
     let mut old_frames_behind = 0_u64;
     for seed in seeds(2) {
         let mut whole = node(seed);
@@ -70,7 +70,7 @@ fn frames_of_an_earlier_life_never_come_back() {
         let first = whole.files.statistics().operations();
         whole.run(&second_life()).expect("nothing fails");
         let operations = whole.files.statistics().operations() - first;
-        at_each("frames_of_an_earlier_life", seed, operations, |operation| {
+        at_each("old_frames_of_a_reused", seed, operations, |operation| {
             let mut node = node(seed);
             node.run(&first_life()).expect("nothing fails");
             node.files.fail_at(first + operation, Fault::Crash);

@@ -14,8 +14,13 @@ use crate::whole_node::{Texts, WholeNode};
 
 const ELECTION: u32 = 10;
 
-/// In another implementation, an acknowledgement from before the removal of a node still counted after the node had
-/// been added again with an empty log. Its leader never sent it the missing entries.
+/// J9: A node was removed and then added again with an empty log. The leader still counted an acknowledgement from
+/// before the removal, and never sent the entries that the node was missing.
+/// <https://github.com/tikv/raft-rs/issues/571>
+///
+/// The acknowledgement covers only entries that were committed before the node was added again, so it cannot commit
+/// anything. When the node confirms that it does not have such an entry, the leader discards the acknowledgement and
+/// sends the missing entries.
 #[test]
 fn j9_acknowledgement_from_before_the_removal() {
     // The acknowledgement arrives before or after the node has reported its empty log.
@@ -60,10 +65,11 @@ fn j9_acknowledgement_from_before_the_removal() {
     }
 }
 
-/// In another implementation, a leader that was cut off added one node after another, and counted their
-/// acknowledgements before the quorum had grown.
+/// J21: A leader in a minority partition added one node after another, and counted their acknowledgements before it had
+/// increased the required majority. Two majorities did not overlap.
+/// <https://github.com/nats-io/nats-server/issues/7632>
 #[test]
-fn j21_newcomers_commit_nothing_by_themselves() {
+fn j21_new_nodes_commit_nothing_by_themselves() {
     let one_by_one = vec![add_voter(4)];
     let both = vec![add_voter(4), add_voter(5)];
     for steps in [one_by_one, both] {
@@ -120,8 +126,10 @@ fn assert_n3_is_back(cluster: &mut Cluster) {
     assert_eq!(cluster.applied(1).last().unwrap(), "with the copy of n3");
 }
 
-/// In another implementation, a node was added again with an empty disk. While it applied the log, it found a
-/// membership without itself, assumed that it was removed, and stopped.
+/// J23: A node was removed and later added again. While it was applying the log from the beginning, it found the
+/// earlier membership without itself, assumed that it had been removed, and stopped.
+/// <https://github.com/hashicorp/vault/issues/32099>
+/// <https://github.com/ClickHouse/ClickHouse/issues/118740>
 #[test]
 fn j23_empty_node_replays_its_own_removal() {
     let mut cluster = cluster_that_adds_n3_again(|cluster| {
@@ -152,8 +160,11 @@ fn j23_node_that_never_stopped_is_added_again() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// In another implementation, a node took its members from its options or from an old file after a restart. It asked
-/// removed nodes for their votes, or nobody.
+/// J22: After a restart, a node used the members from its initial configuration or from an outdated file. It asked
+/// removed nodes for their votes, or did not ask anybody.
+/// <https://github.com/nats-io/nats-server/issues/7602>
+/// <https://github.com/nats-io/nats-server/issues/7850>
+/// <https://github.com/deventlab/d-engine/issues/431>
 #[test]
 fn j22_members_are_not_those_of_the_first_start() {
     let steps = [add_voter(4), add_voter(5), remove(2), remove(3)];

@@ -14,8 +14,9 @@ use quorate_simulator::disk::{Fault, Operation, Unsynced};
 
 use crate::whole_node::{Texts, WholeNode, append, snapshot};
 
-/// In another implementation, a snapshot was stored, and the power failed before the state machine was restored from
-/// it. The node assumed that its state was that of the snapshot.
+/// J15: The power failed after a snapshot from the leader had been stored but before the state machine had been
+/// restored from it. After the restart, the node assumed that the state machine already contained the snapshot.
+/// <https://github.com/rqlite/rqlite/issues/2747>
 #[test]
 fn j15_power_fails_between_storing_and_restoring() {
     WholeNode::run(1, |node| {
@@ -40,8 +41,13 @@ fn j15_power_fails_between_storing_and_restoring() {
     });
 }
 
-/// In another implementation, a snapshot counted as installed although its installation had failed. The leader
-/// continued after it, or the node continued with an incomplete state.
+/// J16: Installing a snapshot failed, but it was treated as installed. The leader continued with the entries after it,
+/// or the node continued with an incomplete state.
+/// <https://github.com/deventlab/d-engine/issues/360>
+/// <https://github.com/RedisLabs/raft/issues/162>
+///
+/// A node acknowledges a snapshot once it is stored on disk. If the state machine then fails to restore it, the node
+/// stops. At the next start, it restores the snapshot from its own disk.
 #[test]
 fn j16_state_machine_fails_to_restore() {
     WholeNode::run(1, |node| {
@@ -88,8 +94,9 @@ fn j16_disk_fails_to_store_the_snapshot() {
     }
 }
 
-/// In another implementation, a follower kept its own entry at the last index of the snapshot. It refused every append
-/// after the snapshot, and the snapshot was sent again for ever.
+/// J18: A follower installed a snapshot but kept its own conflicting entry at the snapshot's last index. It rejected
+/// every later append, and the leader sent the same snapshot again and again.
+/// <https://github.com/hashicorp/raft/issues/697>
 #[test]
 fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
     WholeNode::run(1, |node| {
@@ -111,7 +118,7 @@ fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
 
 /// If a bit of its snapshot has flipped, the node does not start without the snapshot, and changes nothing.
 #[test]
-fn c21_damaged_snapshot_is_no_empty_one() {
+fn c21_damaged_snapshot_is_not_treated_as_empty() {
     let disk_with = |data: &'static [u8]| {
         let membership = Membership::of_voters((1..=3).map(NodeId));
         let mut disk = MemStorage::with_membership(membership.clone());

@@ -49,6 +49,8 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     volumes.into_iter().for_each(|path| fs::remove_dir(path.join("lost+found")).unwrap());
 }
 
+/// L3: The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
+/// full disk.
 #[test]
 fn l3_server_whose_directory_is_gone_stops_and_says_why() {
     let delete: fn(&Path) = |path| fs::remove_dir_all(path).unwrap();

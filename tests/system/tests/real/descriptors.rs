@@ -20,14 +20,14 @@ use crash::{
 };
 use quorate::Client;
 
+use crate::support::{REAL_TIMEOUT, assert_contains, endpoints::Hello};
+
 /// How many files each server may open. Its connections alone could need more.
 const DESCRIPTORS: u32 = 150;
 /// How many connections of each kind are kept open to each server, if it accepts them.
 const HELD: usize = 100;
 /// How many clients write at the same time.
 const WRITERS: usize = 10;
-/// How long something may take on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The purpose of a connection, as in `docs/wire-format.md`.
 const MESSAGES: u8 = 1;
@@ -43,15 +43,11 @@ fn limited(directory: &Path) -> PathBuf {
     script
 }
 
-/// Returns the hello at the beginning of a connection, as described in `docs/wire-format.md`.
+/// Returns the hello with which node `own` calls node `to`. Both are 0 for a client.
 fn hello(purpose: u8, own: u64, to: u64) -> Vec<u8> {
-    let mut bytes = b"quorate\n\0\x01".to_vec();
-    bytes.extend([purpose, 0]);
-    [own.min(1), own, own, to].iter().for_each(|number: &u64| bytes.extend(number.to_be_bytes()));
-    [1 << 20, 3_000].iter().for_each(|number: &u32| bytes.extend(number.to_be_bytes()));
-    bytes.extend(own.to_be_bytes());
-    bytes.extend(crc32fast::hash(&bytes).to_be_bytes());
-    bytes
+    let cluster = own.min(1);
+    Hello { word: purpose, cluster, node: own, incarnation: own, other: to, life: own, ..Hello::GOOD }
+        .to_bytes()
 }
 
 /// Returns the hello of an unknown node.
@@ -89,7 +85,7 @@ impl Drop for Leaves<'_> {
 /// Writes the number five times, so that the log often needs new files.
 fn write(client: &Client<Registers>, number: u64) -> Result<(), String> {
     let calls = [(); 5].map(|()| client.call_async(Command::Swap { register: number, value: number }));
-    let written = calls.into_iter().try_for_each(|mut call| call.wait(TIMEOUT).map(drop));
+    let written = calls.into_iter().try_for_each(|mut call| call.wait(REAL_TIMEOUT).map(drop));
     written.map_err(|error| format!("write {number}: {error}"))
 }
 
@@ -112,7 +108,7 @@ fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
     (1..=3).for_each(|id| servers.start(id).unwrap());
     let addresses = servers.member_addresses();
-    let client = Client::<Registers>::builder(&addresses).timeout(TIMEOUT).connect();
+    let client = Client::<Registers>::builder(&addresses).timeout(REAL_TIMEOUT).connect();
     write(&client, 0).unwrap();
 
     let stop = AtomicBool::new(false);
@@ -145,6 +141,6 @@ fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
     };
     assert_eq!(ended.into_iter().map(log).collect::<Vec<_>>(), Vec::<String>::new());
     assert_eq!(written, Ok(()));
-    let told = fs::read_to_string(servers.log(1)).unwrap();
-    assert!(told.contains("raise the limit (`ulimit -n`)"), "it does not say that its limits do not fit");
+    // The server must say that its limits do not fit.
+    assert_contains(&fs::read_to_string(servers.log(1)).unwrap(), "raise the limit (`ulimit -n`)");
 }

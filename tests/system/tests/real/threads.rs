@@ -33,7 +33,7 @@ fn threads_of_a_transport_are_named_after_its_node() {
 #[test]
 fn i7_flood_of_commands_causes_no_election() {
     let nodes = Nodes::start_with(3, |nodes| {
-        (nodes.options.max_pending_requests, nodes.options.tick) = (1_000, 2 * TICK)
+        (nodes.options.max_pending_requests, nodes.options.tick) = (1_000, 2 * TICK);
     });
     let leader = nodes.leader();
     let before = nodes.status(leader);

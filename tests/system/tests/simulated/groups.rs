@@ -288,7 +288,11 @@ fn many_groups_are_created_at_once() {
             let builder = server.group(name(0)).and((1..100).map(name)).timeout(TIMEOUT);
             builder.start_all(|name| Words { counts: [(name.to_owned(), 7)].into() }).unwrap()
         };
-        let shards = servers.clone().map(|server| spawn(move || start(server))).map(|join| join());
+        let shards = servers
+            .each_ref()
+            .map(Server::clone)
+            .map(|server| spawn(move || start(server)))
+            .map(|join| join());
         for number in 0..100 {
             let shard = &shards[number % 3][number];
             assert_eq!((shard.name(), shard.call(add(&name(number)))), (&name(number)[..], Ok(8)));

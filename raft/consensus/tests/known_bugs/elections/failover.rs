@@ -48,8 +48,10 @@ fn fail_over(order: &[u64], ahead: &[u64], delivers_between: bool) -> Cluster {
     cluster
 }
 
+/// A23: The leader's process had ended and its connections were closed, but the followers waited for an election
+/// timeout. Followers that react at once do so at the same moment, and split their votes.
 #[test]
-fn a23_three_nodes_fail_over_without_a_tick_whoever_has_the_hint_first_or_the_longer_log() {
+fn a23_three_nodes_fail_over_without_a_tick_in_any_order() {
     for order in orders(&[2, 3]) {
         for (ahead, leader) in [(&[][..], 3), (&[2], 2), (&[3], 3), (&[2, 3], 3)] {
             for delivers_between in [false, true] {
@@ -88,6 +90,8 @@ fn a23_two_turns_that_overlap_do_not_split_the_votes() {
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));
 }
 
+/// A24: A broken connection was taken for the end of the leader. One follower could then depose a working leader, or
+/// the followers elected another one while its lease was valid.
 #[test]
 fn a24_false_hint_of_a_minority_deposes_nobody() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {
@@ -112,7 +116,7 @@ fn a24_hint_about_another_node_changes_nothing() {
 }
 
 #[test]
-fn a24_false_hint_frees_nobody_from_a_lease() {
+fn a24_followers_respect_a_lease_despite_a_false_hint() {
     let mut cluster = led_by_n1(3, |config| config.lease_reads = true);
     cluster.isolate(1);
     [2, 3].into_iter().for_each(|id| report_n1(&mut cluster, id));

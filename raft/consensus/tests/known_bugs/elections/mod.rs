@@ -17,10 +17,11 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// In another implementation, a leader that stepped down without a change of term forgot that it had voted for itself.
-/// It could then vote for another candidate in the same term.
+/// A7: A leader that stepped down without a change of term forgot that it had voted for itself. It could then vote for
+/// another candidate in the same term.
+/// <https://github.com/hazelcast/hazelcast/issues/16643>
 #[test]
-fn a7_vote_outlives_stepping_down() {
+fn a7_vote_is_kept_after_stepping_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
@@ -30,8 +31,9 @@ fn a7_vote_outlives_stepping_down() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
 }
 
-/// In another implementation, the term and the vote were stored with two separate writes. After a crash between the
-/// two, a node could vote twice in the same term.
+/// A8: The term and the vote were stored with two separate writes. After a crash between the two, a node could vote
+/// twice in the same term.
+/// <https://github.com/hashicorp/raft/issues/661>
 #[test]
 fn a8_term_and_vote_are_one_write() {
     let mut cluster = Cluster::of(3);
@@ -47,10 +49,11 @@ fn a8_term_and_vote_are_one_write() {
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
-/// In another implementation, a candidate increased its term only in memory. After a restart it was back in the old
-/// term, and could vote or campaign again in a term that it had already used.
+/// A9: A candidate increased its term only in memory. After a restart it was back in the old term, and could vote or
+/// campaign again in a term that it had already used.
+/// <https://github.com/wenweihu86/raft-java/issues/57>
 #[test]
-fn a9_term_of_a_candidate_outlives_a_restart() {
+fn a9_term_of_a_candidate_is_kept_after_a_restart() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.tick(1, 4 * ELECTION);
     let term = cluster.term(1);
@@ -75,7 +78,9 @@ fn a9_sole_voter_leads_when_its_term_is_durable() {
     assert_eq!(cluster.term(1), 1, "what it has led, it remembers");
 }
 
-/// In another implementation, a candidate received the same vote twice and counted it as two votes.
+/// A10: A candidate received the same vote twice and counted it as two votes.
+/// <https://github.com/ktoso/akka-raft/issues/45>
+/// <https://github.com/ktoso/akka-raft/issues/47>
 #[test]
 fn a10_vote_that_comes_twice() {
     let mut cluster = Cluster::with_config(5, |config| config.pre_vote = false);
@@ -87,8 +92,9 @@ fn a10_vote_that_comes_twice() {
     assert_eq!(cluster.role(1), StateRole::Leader);
 }
 
-/// In another implementation, a voter's rejection contained the candidate that it had voted for instead. The rejected
-/// candidate stored this vote as its own, in place of the vote for itself.
+/// A12: A voter's rejection contained the candidate that it had voted for instead. The rejected candidate stored this
+/// vote as its own, in place of the vote for itself.
+/// <https://github.com/databendlabs/openraft/commit/b06cbb37>
 #[test]
 fn a12_refusals_change_no_vote() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
@@ -109,8 +115,11 @@ fn a12_refusals_change_no_vote() {
     );
 }
 
-/// In another implementation, after a restart, a cluster with a single node never elected a leader. In another case,
-/// the followers of a dead leader never started an election.
+/// A14: After a restart, a cluster with a single node never elected a leader. In another case, the followers of a dead
+/// leader never started an election.
+/// <https://github.com/databendlabs/openraft/issues/607>
+/// <https://github.com/databendlabs/openraft/commit/228077a6>
+/// <https://github.com/databendlabs/openraft/commit/ff9a9335>
 #[test]
 fn a14_restarted_nodes_elect_a_leader() {
     let mut alone = Cluster::of(1);
@@ -132,10 +141,14 @@ fn a14_restarted_nodes_elect_a_leader() {
     assert!(cluster.leader().is_some());
 }
 
-/// In another implementation, a partitioned node increased its term with every election timeout. When it reconnected,
-/// its high term forced the healthy leader to step down.
+/// A15: A partitioned node increased its term with every election timeout. When it reconnected, its high term forced
+/// the healthy leader to step down.
+/// <https://github.com/logcabin/logcabin/issues/56>
+/// <https://github.com/hashicorp/raft/issues/524>
+/// <https://github.com/hashicorp/raft/issues/526>
+/// <https://github.com/canonical/raft/issues/137>
 #[test]
-fn a15_node_that_was_cut_off_disturbs_nobody() {
+fn a15_node_that_was_cut_off_does_not_depose_the_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(3);
@@ -148,8 +161,9 @@ fn a15_node_that_was_cut_off_disturbs_nobody() {
     assert_eq!(cluster.status(3).leader, Some(NodeId(1)));
 }
 
-/// In another implementation, two nodes could not reach each other, but both could reach a third one. Each kept
-/// starting elections in which it deposed the other as the leader (Cloudflare outage, November 2020).
+/// A16: Two nodes could not reach each other, but both could reach a third one. Each kept starting elections in which
+/// it deposed the other as the leader (Cloudflare outage, November 2020).
+/// <https://decentralizedthoughts.github.io/2020-12-12-raft-liveness-full-omission/>
 #[test]
 fn a16_partial_connectivity_ends_with_a_stable_leader() {
     for first in 1..=5 {
@@ -171,7 +185,7 @@ fn a16_partial_connectivity_ends_with_a_stable_leader() {
 
 /// Only n1 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader for ever.
 #[test]
-fn a16_leader_without_a_quorum_makes_way() {
+fn a16_leader_without_a_quorum_is_replaced() {
     let mut cluster = Cluster::of(5);
     cluster.elect(4);
     // From now on, every node can reach only n2.
@@ -185,10 +199,11 @@ fn a16_leader_without_a_quorum_makes_way() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// In another implementation, a leader lost its connection to the others for a while. Afterwards it could not be
-/// elected again, because its pre-vote requests were rejected.
+/// A18: A leader lost its connection to the others for a while. Afterwards it could not be elected again, because its
+/// pre-vote requests were rejected.
+/// <https://github.com/hashicorp/raft/issues/605>
 #[test]
-fn a18_leader_that_lost_touch_can_lead_again() {
+fn a18_leader_that_was_cut_off_can_lead_again() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(1, 2 * ELECTION);
@@ -200,8 +215,11 @@ fn a18_leader_that_lost_touch_can_lead_again() {
     cluster.elect(1);
 }
 
-/// In another implementation, a voter's response was lost, and the candidate asked again. The voter rejected the second
-/// request because it had already voted, although the vote was for the same candidate.
+/// A19: A voter's response was lost, and the candidate asked again. The voter rejected the second request because it
+/// had already voted, although the vote was for the same candidate.
+/// <https://github.com/vesoft-inc/nebula/issues/2419>
+/// <https://github.com/hashicorp/raft/commit/32051c1>
+/// <https://github.com/hashicorp/raft/issues/74>
 #[test]
 fn a19_vote_is_granted_again_to_the_same_candidate() {
     let mut cluster = Cluster::of(3);
@@ -211,8 +229,10 @@ fn a19_vote_is_granted_again_to_the_same_candidate() {
     }
 }
 
-/// In another implementation, many nodes drew their election timeouts from the same random seed, or reset their timers
-/// at the same moment. They kept starting elections at the same time and splitting the vote.
+/// A21: Many nodes drew their election timeouts from the same random seed, or reset their timers at the same moment.
+/// They kept starting elections at the same time and splitting the vote.
+/// <https://github.com/databendlabs/openraft/commit/5e15946d>
+/// <https://github.com/hashicorp/raft/commit/cda1ee8>
 #[test]
 fn a21_election_timers_stay_spread() {
     const NODES: u64 = 20;
@@ -241,10 +261,11 @@ fn a21_election_timers_stay_spread() {
     }
 }
 
-/// In another implementation, a candidate had increased its term, but its log was too old for it to be elected. It then
-/// rejected every append from the current leader because of the leader's lower term.
+/// A22: A candidate had increased its term, but its log was too old for it to be elected. It then rejected every append
+/// from the current leader because of the leader's lower term.
+/// <https://github.com/etcd-io/etcd/issues/5468>
 #[test]
-fn a22_candidate_that_ran_ahead_is_freed() {
+fn a22_candidate_with_a_higher_term_and_an_old_log_rejoins() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -258,7 +279,7 @@ fn a22_candidate_that_ran_ahead_is_freed() {
 /// An earlier version of this library had this bug: a learner whose election timer had expired still considered its
 /// dead leader to be alive, and so refused most requests for its vote.
 #[test]
-fn a22_learner_gives_up_a_dead_leader() {
+fn a22_learner_forgets_a_dead_leader() {
     let mut cluster = Cluster::with_learners(3, 1);
     cluster.elect(1);
     assert_eq!(cluster.status(4).leader, Some(NodeId(1)));

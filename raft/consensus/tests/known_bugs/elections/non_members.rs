@@ -14,10 +14,12 @@ fn vote_request(committed: Option<EntryId>) -> Message {
     Message::VoteRequest { transfer: true, last: EntryId::new(HUGE - 1, 99), priority: 0, committed }
 }
 
-/// An earlier version of this library had this bug: all members accepted the term of such a message and wrote it to
-/// disk. After that, there was no greater term for an election.
+/// J31: All members accepted and stored the term in a message from a node outside the cluster. The term was close to
+/// the highest possible number, so no further elections were possible.
+///
+/// An earlier version of this library had this bug.
 #[test]
-fn j31_term_near_the_maximum_ends_no_cluster() {
+fn j31_term_near_the_maximum_does_not_stop_elections() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for id in 1..=3 {
@@ -43,7 +45,7 @@ fn j31_term_near_the_maximum_ends_no_cluster() {
 
 /// A cluster that has already stored such a term works again.
 #[test]
-fn j31_cluster_that_was_hit_recovers() {
+fn j31_cluster_that_stored_a_term_near_the_maximum_recovers() {
     let mut cluster = Cluster::of(3);
     for id in 1..=3 {
         cluster.restart_with(id, HUGE, None, 0);
@@ -55,7 +57,7 @@ fn j31_cluster_that_was_hit_recovers() {
 /// A removed node that does not know about its removal asks for votes again and again. It gets none, even if there is
 /// no leader. With pre-votes, it does not even increase the term.
 #[test]
-fn removed_node_is_refused_by_those_who_know() {
+fn removed_node_gets_no_votes() {
     for pre_vote in [true, false] {
         let mut cluster = Cluster::with_config(4, |config| config.pre_vote = pre_vote);
         cluster.elect(1);
@@ -78,7 +80,7 @@ fn removed_node_is_refused_by_those_who_know() {
 
 /// But a voter that this node does not know yet may be the only one that can become the leader (thesis 4.1).
 #[test]
-fn unknown_voter_that_knows_more_is_elected() {
+fn unknown_voter_with_a_longer_log_is_elected() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.isolate(2);

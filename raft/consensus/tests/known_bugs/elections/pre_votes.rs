@@ -12,8 +12,10 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// In another implementation, a node ignored pre-vote requests from nodes with an older term. If the cluster needed the
-/// vote or the log of such a node, it could not elect a leader.
+/// A1: A node ignored pre-vote requests from nodes with an older term. If the cluster needed the vote or the log of
+/// such a node, it could not elect a leader.
+/// <https://github.com/etcd-io/etcd/issues/8243>
+/// <https://github.com/etcd-io/raft/commit/d4471b2>
 #[test]
 fn a1_pre_vote_of_a_node_with_an_older_term() {
     let mut cluster = Cluster::with_logs(&[&[1, 5], &[1, 5], &[1]]);
@@ -25,11 +27,11 @@ fn a1_pre_vote_of_a_node_with_an_older_term() {
     assert_eq!(cluster.leader(), Some(1), "with the vote of n3, which was four terms behind");
 }
 
-/// In another implementation, during a rolling upgrade, only some nodes used pre-votes. A node with a high term but a
-/// short log asked for pre-votes, and a node with a long log but a low term did not. Each prevented the other from
-/// being elected.
+/// A2: During a rolling upgrade, only some nodes used pre-votes. A node with a high term but a short log asked for
+/// pre-votes, and a node with a long log but a low term did not. Each prevented the other from being elected.
+/// <https://github.com/etcd-io/etcd/issues/8501>
 #[test]
-fn a2_only_some_nodes_ask_first() {
+fn a2_only_some_nodes_use_pre_votes() {
     for asks_first in [[true, false], [false, true], [false, false], [true, true]] {
         let of = |id: NodeId| id.0 > 2 || asks_first[usize::try_from(id.0).unwrap() - 1];
         let logs: [&[u64]; 3] = [&[1], &[1, 1, 1], &[1]];
@@ -41,10 +43,12 @@ fn a2_only_some_nodes_ask_first() {
     }
 }
 
-/// In another implementation, a pre-candidate still considered its old leader to be alive. It therefore rejected the
-/// pre-votes of all other nodes.
+/// A3: A pre-candidate still considered its old leader to be alive. It therefore rejected the pre-votes of all other
+/// nodes.
+/// <https://github.com/etcd-io/etcd/issues/8334>
+/// <https://github.com/tikv/raft-rs/issues/84>
 #[test]
-fn a3_pre_candidate_helps_another_one() {
+fn a3_pre_candidate_grants_pre_votes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -55,8 +59,9 @@ fn a3_pre_candidate_helps_another_one() {
     cluster.elect(2);
 }
 
-/// In another implementation, a node did not clear the votes or pre-votes of the previous round. It counted them again
-/// in the next round, and became a candidate or a leader without a majority.
+/// A4: A node did not clear the votes or pre-votes of the previous round. It counted them again in the next round, and
+/// became a candidate or a leader without a majority.
+/// <https://github.com/tikv/raft-rs/issues/83>
 #[test]
 fn a4_each_round_counts_its_own_answers() {
     let mut cluster = Cluster::of(5);
@@ -97,8 +102,10 @@ fn a4_pre_votes_for_the_present_term_come_late() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
 }
 
-/// In another implementation, some nodes had the most recent log but an old term, and the others had a newer term but a
-/// shorter log. Pre-vote responses did not tell the first group about the newer term, so nobody could be elected.
+/// A5: Some nodes had the most recent log but an old term, and the others had a newer term but a shorter log. Pre-vote
+/// responses did not tell the first group about the newer term, so nobody could be elected.
+/// <https://github.com/databendlabs/openraft/issues/1796>
+/// <https://github.com/databendlabs/openraft/commit/d6a6d562>
 #[test]
 fn a5_pre_vote_between_a_long_log_and_a_high_term() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1], &[1]]);
@@ -131,10 +138,11 @@ fn a5_halves_of_a_joint_configuration() {
     }
 }
 
-/// In another implementation, a node cleared its stored vote when it became a pre-candidate. It could then vote for a
-/// second candidate in the same term.
+/// A6: A node cleared its stored vote when it became a pre-candidate. It could then vote for a second candidate in the
+/// same term.
+/// <https://github.com/canonical/raft/commit/98d8f51>
 #[test]
-fn a6_vote_outlives_pre_candidacy() {
+fn a6_pre_candidate_keeps_its_vote() {
     let mut cluster = Cluster::of(3);
     cluster.step(vote_request(2, 5, EntryId::ZERO));
     cluster.tick(1, 2 * ELECTION);
@@ -144,8 +152,9 @@ fn a6_vote_outlives_pre_candidacy() {
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
-/// In another implementation, pre-votes that arrived after a node had already won the election made it start another
-/// election.
+/// A13: Pre-votes that arrived after a node had already won the election made it start another election.
+/// <https://github.com/databendlabs/openraft/commit/511f33c7>
+/// <https://github.com/databendlabs/openraft/commit/4490c678>
 #[test]
 fn a13_pre_votes_that_come_after_the_election() {
     let mut cluster = Cluster::of(3);

@@ -16,8 +16,9 @@ fn outcomes(cluster: &mut Cluster) -> Vec<TransferOutcome> {
     cluster.node(1).transfers.drain(..).map(|transfer| transfer.outcome).collect()
 }
 
-/// In another implementation, the target of a leadership transfer was removed or became a learner. The transfer was not
-/// cancelled, and the leader rejected proposals until the transfer timed out.
+/// G1: The target of a leadership transfer was removed or became a learner. The transfer was not cancelled, and the
+/// leader rejected proposals until the transfer timed out.
+/// <https://github.com/etcd-io/etcd/issues/11326>
 #[test]
 fn g1_target_loses_its_vote() {
     for step in [ChangeStep::AddLearner(NodeId(2)), ChangeStep::Remove(NodeId(2))] {
@@ -37,7 +38,7 @@ fn g1_target_loses_its_vote() {
 
 /// A transfer to a node that does not respond is cancelled, or redirected to another target.
 #[test]
-fn transfer_is_called_off_and_redirected() {
+fn transfer_is_cancelled_or_redirected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(2);
@@ -52,8 +53,10 @@ fn transfer_is_called_off_and_redirected() {
     assert!(cluster.leads(3));
 }
 
-/// In another implementation, the leader accepted new proposals during a leadership transfer. The target's log was
-/// therefore behind again when it started its election, and it lost.
+/// G2: The leader accepted new proposals during a leadership transfer. The target's log was therefore behind again when
+/// it started its election, and it lost.
+/// <https://github.com/redpanda-data/redpanda/issues/2606>
+/// <https://github.com/hashicorp/raft/issues/581>
 #[test]
 fn g2_clients_go_on_writing() {
     let mut cluster = Cluster::of(3);
@@ -88,10 +91,12 @@ fn g2_clients_go_on_writing() {
     cluster.assert_agreement();
 }
 
-/// In another implementation, the `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster
-/// had no leader for a long time.
+/// G3: The `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster had no leader for a
+/// long time.
+/// <https://github.com/databendlabs/openraft/issues/2088>
+/// <https://github.com/tikv/raft-rs/issues/144>
 #[test]
-fn g3_word_to_stand_is_lost() {
+fn g3_timeout_now_is_lost() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
@@ -113,7 +118,7 @@ fn g3_word_to_stand_is_lost() {
 
 /// The same, but the target fails after it has received the message.
 #[test]
-fn g3_target_dies_as_it_stands() {
+fn g3_target_crashes_after_timeout_now() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     hand_over(&mut cluster, 2);
@@ -128,8 +133,11 @@ fn g3_target_dies_as_it_stands() {
     assert!(cluster.leader().is_some());
 }
 
-/// In another implementation, leadership was transferred to a node immediately after it had been promoted to a voter.
-/// The target, or the nodes that it asked for votes, did not know about the promotion yet, and a node panicked.
+/// G4: Leadership was transferred to a node immediately after it had been promoted to a voter. The target, or the nodes
+/// that it asked for votes, did not know about the promotion yet, and a node panicked.
+/// <https://github.com/databendlabs/openraft/issues/1805>
+/// <https://github.com/databendlabs/openraft/issues/1806>
+/// <https://github.com/tikv/raft-rs/issues/165>
 #[test]
 fn g4_target_was_promoted_just_now() {
     let mut cluster = Cluster::with_learners(3, 1);
@@ -160,10 +168,14 @@ fn g4_target_was_promoted_just_now() {
     cluster.assert_agreement();
 }
 
-/// In another implementation, a `TimeoutNow` message that arrived long after the transfer was cancelled did more harm
-/// than an unnecessary election.
+/// G5: A `TimeoutNow` message arrived long after the leader had cancelled the transfer. The target started an election
+/// with an old log, or was elected while the old leader still used its lease.
+/// <https://github.com/tikv/raft-rs/issues/234>
+/// <https://github.com/cockroachdb/cockroach/issues/130123>
+///
+/// The late message must do no more harm than an unnecessary election.
 #[test]
-fn g5_word_to_stand_comes_late() {
+fn g5_timeout_now_arrives_late() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     hand_over(&mut cluster, 2);
@@ -189,10 +201,10 @@ fn g5_word_to_stand_comes_late() {
     assert_eq!((cluster.leader(), cluster.term(3)), (leader, term));
 }
 
-/// In another implementation, proposals that arrived during a leadership transfer were dropped, and their clients were
-/// never answered.
+/// G6: Proposals that arrived during a leadership transfer were dropped, and their clients were never answered.
+/// <https://github.com/rabbitmq/ra/issues/228>
 #[test]
-fn g6_who_is_not_served_is_told() {
+fn g6_proposals_during_a_transfer_are_refused() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
@@ -210,10 +222,11 @@ fn g6_who_is_not_served_is_told() {
     assert_eq!(cluster.applied(1), ["here, later", "passed on, later"]);
 }
 
-/// In another implementation, a flag marked an election as requested by the leader, so that voters accept it although
-/// they still hear from that leader. Two threads shared the flag, and an ordinary election used it by mistake.
+/// G7: A flag marked an election as requested by the leader, so that voters accept it although they still hear from
+/// that leader. Two threads shared the flag, and an ordinary election used it by mistake.
+/// <https://github.com/hashicorp/raft/issues/570>
 #[test]
-fn g7_word_to_stand_is_for_one_campaign() {
+fn g7_timeout_now_is_for_one_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     hand_over(&mut cluster, 2);

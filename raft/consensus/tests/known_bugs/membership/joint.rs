@@ -3,8 +3,14 @@
 use harness::{Cluster, add_learner, add_voter, kind, remove};
 use quorate_consensus::{LogIndex, NodeId, RawNode, ReadOutcome};
 
-/// In another implementation, the leader that had entered a joint configuration crashed. Its successors never left the
-/// joint configuration, left it several times, or did not tell the other nodes.
+/// E5: The leader that had entered a joint configuration crashed. Its successors never left the joint configuration,
+/// left it several times, or did not tell the other nodes.
+/// <https://github.com/etcd-io/etcd/issues/12136>
+/// <https://github.com/etcd-io/etcd/issues/14538>
+/// <https://github.com/etcd-io/etcd/issues/14545>
+/// <https://github.com/etcd-io/etcd/issues/12359>
+/// <https://github.com/etcd-io/etcd/issues/12435>
+/// <https://github.com/tikv/raft-rs/issues/411>
 #[test]
 fn e5_successor_leaves_the_joint_configuration_once() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -49,7 +55,7 @@ fn e5_leader_that_steps_down_before_it_could_leave() {
 /// In another implementation, a leader that was being removed still counted its own copy towards the majority of the
 /// new voters.
 #[test]
-fn e6_leader_on_its_way_out_counts_only_among_the_outgoing() {
+fn e6_demoted_leader_counts_only_among_the_outgoing_voters() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.enter_joint(1, [add_learner(1)]);
@@ -63,8 +69,10 @@ fn e6_leader_on_its_way_out_counts_only_among_the_outgoing() {
     assert_eq!(cluster.committed(1), 4);
 }
 
-/// In another implementation, a joint configuration was about to demote the leader, which therefore no longer voted for
-/// itself. If it lost its leadership before the change was finished, no leader could be elected any more.
+/// E7: A joint configuration was about to demote the leader, which therefore no longer voted for itself. If it lost its
+/// leadership before the change was finished, no leader could be elected any more.
+/// <https://github.com/scylladb/scylladb/issues/10618>
+/// <https://github.com/cowsql/raft/issues/150>
 #[test]
 fn e7_demoted_leader_votes_for_itself_while_it_is_joint() {
     let mut cluster = Cluster::with_spares(1, 1);
@@ -84,8 +92,8 @@ fn e7_demoted_leader_votes_for_itself_while_it_is_joint() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// In another implementation, during a joint configuration, the leader confirmed a read without a majority of the old
-/// voters.
+/// E8: During a joint configuration, the leader confirmed a read without a majority of the old voters.
+/// <https://github.com/scylladb/scylladb/issues/29226>
 #[test]
 fn e8_read_needs_both_majorities() {
     let mut cluster = Cluster::with_spares(3, 2);
@@ -102,8 +110,11 @@ fn e8_read_needs_both_majorities() {
     }
 }
 
-/// In another implementation, a single-node cluster was moved to another node. The old node crashed or stopped before
-/// the new node knew that the last step of the change was committed, and the cluster had no leader.
+/// E9: A single-node cluster was moved to another node. The old node crashed or stopped before the new node knew that
+/// the last step of the change was committed, and the cluster had no leader.
+/// <https://github.com/redpanda-data/redpanda/issues/3055>
+/// <https://github.com/microsoft/CCF/issues/5919>
+/// <https://github.com/microsoft/CCF/issues/5973>
 #[test]
 fn e9_leader_crashes_with_the_last_step_in_its_log() {
     let mut cluster = Cluster::with_spares(1, 1);
@@ -120,7 +131,7 @@ fn e9_leader_crashes_with_the_last_step_in_its_log() {
 /// The same, but the old leader stops after it has finished. Its successor knows that it is the only voter, whichever
 /// commit notices are lost.
 #[test]
-fn e9_removed_leader_leaves_a_successor_that_knows() {
+fn e9_successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.lose("commit_notice");
@@ -134,8 +145,9 @@ fn e9_removed_leader_leaves_a_successor_that_knows() {
     assert_eq!((cluster.leader(), cluster.membership(2)), (Some(2), "voters=[n2]".to_owned()));
 }
 
-/// In another implementation, a node restarted during a joint configuration. It used only the new voters for elections,
-/// or for committing entries.
+/// E19: A node restarted during a joint configuration. It used only the new voters for elections, or for committing
+/// entries.
+/// <https://github.com/databendlabs/openraft/commit/6c0ccaf3>
 #[test]
 fn e19_nodes_start_again_in_a_joint_configuration() {
     let mut cluster = Cluster::with_spares(3, 2);
@@ -165,7 +177,7 @@ fn e19_nodes_start_again_in_a_joint_configuration() {
 /// entries in its log after that. The only remaining voter did not know that the removal was committed. So it still
 /// needed the old leader's vote, and did not get it because its log was shorter.
 #[test]
-fn e9_removed_leader_has_more_than_its_successor() {
+fn e9_removed_leader_has_a_longer_log_than_its_successor() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.change(1, [remove(1)]);

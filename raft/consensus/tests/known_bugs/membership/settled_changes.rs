@@ -46,9 +46,12 @@ fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
     assert_eq!(cluster.applied(leader).last().map(String::as_str), Some("afterwards"));
 }
 
+/// J30: A membership change was reported as complete when only the leader knew that it was committed. The leader
+/// crashed, and the remaining nodes could not elect a new one, although they were a majority of the new membership.
+///
 /// An earlier version of this library had this bug: n2 and n3 were two of three voters, but waited for n1 for ever.
 #[test]
-fn j30_two_gain_a_third_and_the_first_dies() {
+fn j30_third_voter_is_added_and_the_leader_dies() {
     let mut cluster = Cluster::with_spares(2, 1);
     cluster.elect(1);
     change_until_done(&mut cluster, &[add_voter(3)], "voters=[n1 n2 n3]");

@@ -19,10 +19,16 @@ fn propose(cluster: &mut Cluster, leader: u64, text: &str) {
     cluster.settle();
 }
 
-/// In another implementation, there was no membership change between two snapshots. The second one contained no
-/// membership, or an older one.
+/// D7: Snapshots and the membership did not match. A second snapshot without a membership change since the first
+/// contained an old membership or none. An uncommitted change stayed in effect after a snapshot had replaced it. An old
+/// snapshot reverted a newer membership, or a newer membership was stored together with an older state.
+/// <https://github.com/databendlabs/openraft/issues/1808>
+/// <https://github.com/databendlabs/openraft/commit/447dc11c>
+/// <https://github.com/databendlabs/openraft/commit/dba24036>
+///
+/// In this test, there is no membership change between two snapshots.
 #[test]
-fn d7_membership_outlives_two_snapshots() {
+fn d7_membership_is_kept_across_two_snapshots() {
     let mut cluster = forgetful(1);
     cluster.elect(1);
     cluster.isolate(4);
@@ -72,7 +78,7 @@ fn d7_change_that_was_never_committed_ends_with_the_log() {
 
 /// In another implementation, a snapshot from before a membership change reverted this change.
 #[test]
-fn d7_older_snapshot_takes_no_change_back() {
+fn d7_older_snapshot_reverts_no_change() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.change(1, [add_voter(4)]);
@@ -108,8 +114,10 @@ fn d7_change_that_is_applied_after_a_snapshot_has_come() {
     assert_eq!((cluster.status(3).applied.0, cluster.membership(3)), (2, "voters=[n1 n2 n3 n4]".to_owned()));
 }
 
-/// In another implementation, a snapshot was taken during a joint configuration but stored only the new voters. After
-/// it was restored, these voters made decisions without the old ones.
+/// D11: A snapshot was taken during a joint configuration but stored only the new voters. After it was restored, these
+/// voters made decisions without the old ones.
+/// <https://github.com/etcd-io/raft/commit/e515a67>
+/// <https://github.com/tikv/raft-rs/issues/416>
 #[test]
 fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
     let mut cluster = forgetful(1);
@@ -132,8 +140,11 @@ fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
     assert!(!cluster.leads(4));
 }
 
-/// In another implementation, a snapshot contained the promotion of one learner to a voter. Another learner that
-/// received this snapshot became a voter too.
+/// D12: A snapshot contained the promotion of one learner to a voter. Another learner that received this snapshot
+/// became a voter too.
+/// <https://github.com/lni/dragonboat/issues/94>
+/// <https://github.com/tikv/raft-rs/issues/269>
+/// <https://github.com/databendlabs/openraft/commit/39690593>
 #[test]
 fn d12_learner_stays_one_when_a_snapshot_tells_of_another_promotion() {
     let mut cluster = forgetful(2);

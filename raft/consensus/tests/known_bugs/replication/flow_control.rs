@@ -1,4 +1,11 @@
 //! Flow control, and followers that get stuck.
+//!
+//! One bug has no test:
+//!
+//! - H8: The limit for messages in flight was reduced at runtime while more messages than that were in flight, and the
+//!   node panicked. By design: the `Config` of a running node cannot be changed. A smaller limit requires a restart,
+//!   after which no messages are in flight.
+//!   <https://github.com/tikv/raft-rs/issues/452>
 
 use harness::{Cluster, command, envelope, kind};
 use quorate_consensus::{
@@ -13,10 +20,12 @@ fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
     progress
 }
 
-/// In another implementation, the counter for the size of uncommitted entries was not decreased correctly. It grew
-/// until the leader rejected every proposal.
+/// H1: The counter for the size of uncommitted entries was not decreased correctly. It grew until the leader rejected
+/// every proposal.
+/// <https://github.com/etcd-io/etcd/issues/10199>
+/// <https://github.com/cockroachdb/cockroach/issues/31618>
 #[test]
-fn h1_uncommitted_bytes_come_back_to_nothing() {
+fn h1_uncommitted_bytes_return_to_zero() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
     cluster.elect(1);
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
@@ -31,7 +40,7 @@ fn h1_uncommitted_bytes_come_back_to_nothing() {
 }
 
 #[test]
-fn commands_that_are_proposed_together_are_accepted_together_or_not_at_all() {
+fn batch_of_commands_is_accepted_completely_or_not_at_all() {
     let mut cluster = Cluster::with_config(3, |config| {
         config.max_uncommitted_bytes = 100;
         config.max_entry_bytes = 1_000;
@@ -71,7 +80,7 @@ fn h1_blank_entry_is_no_proposal() {
 }
 
 #[test]
-fn what_is_not_committed_still_counts() {
+fn uncommitted_bytes_remain_after_a_partial_commit() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("append_request");
@@ -85,7 +94,7 @@ fn what_is_not_committed_still_counts() {
 /// In another implementation, a leader with a slower disk than its followers kept all entries in memory that it had not
 /// written yet.
 #[test]
-fn leader_behind_its_followers_takes_no_more_than_it_may_hold() {
+fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
     cluster.elect(1);
     cluster.hold_writes(1);
@@ -102,7 +111,7 @@ fn leader_behind_its_followers_takes_no_more_than_it_may_hold() {
 
 /// For a membership change, or if it was refused, the added size was different from the subtracted one.
 #[test]
-fn h1_changes_of_membership_come_back_to_nothing() {
+fn h1_uncommitted_bytes_return_to_zero_after_membership_changes() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let there = ConfChange::of([ChangeStep::AddLearner(NodeId(4))], Transition::Implicit);
@@ -118,9 +127,9 @@ fn h1_changes_of_membership_come_back_to_nothing() {
     }
 }
 
-/// In another implementation, when the leader began to probe a follower again, it reset the number of messages in
-/// flight but not their size in bytes. After some lost messages, the byte limit was permanently reached and nothing
-/// more was sent.
+/// H2: When the leader began to probe a follower again, it reset the number of messages in flight but not their size in
+/// bytes. After some lost messages, the byte limit was permanently reached and nothing more was sent.
+/// <https://github.com/etcd-io/raft/issues/54>
 #[test]
 fn h2_window_of_bytes_is_empty_after_a_reset() {
     let mut cluster = Cluster::with_config(3, |config| {
@@ -141,8 +150,12 @@ fn h2_window_of_bytes_is_empty_after_a_reset() {
     cluster.assert_agreement();
 }
 
-/// In another implementation, all messages in a full window were lost. The leader never freed their places in the
-/// window, and stopped sending.
+/// H3: All messages in a full window were lost. The leader never freed their places in the window, and stopped sending.
+/// <https://github.com/etcd-io/etcd/issues/14633>
+///
+/// H10: After messages were lost, each heartbeat response freed only one place in the full window, or none. Replication
+/// became very slow.
+/// <https://github.com/etcd-io/raft/commit/dcd623a>
 #[test]
 fn h3_and_h10_full_window_opens_after_losses() {
     let mut cluster = Cluster::with_config(3, |config| {
@@ -162,7 +175,8 @@ fn h3_and_h10_full_window_opens_after_losses() {
     assert_eq!(cluster.applied(3), texts);
 }
 
-/// In another implementation, the leader kept probing a follower that already had all entries.
+/// H4: The leader kept probing a follower that already had all entries.
+/// <https://github.com/etcd-io/raft/issues/52>
 #[test]
 fn h4_follower_that_has_everything_leaves_probing() {
     let mut cluster = Cluster::of(3);
@@ -175,8 +189,9 @@ fn h4_follower_that_has_everything_leaves_probing() {
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
-/// In another implementation, appends were lost without a connection error. The leader sent them again only together
-/// with new proposals, so without any the follower stayed behind.
+/// H5: Appends were lost without a connection error. The leader sent them again only together with new proposals, so
+/// without any the follower stayed behind.
+/// <https://github.com/etcd-io/etcd/issues/13951>
 #[test]
 fn h5_lost_appends_are_sent_again() {
     let mut cluster = Cluster::of(3);
@@ -314,10 +329,10 @@ fn h5_any_kind_of_message_is_lost_for_a_while() {
     }
 }
 
-/// In another implementation, after a series of errors, the leader kept sending slowly even though the follower had
-/// recovered.
+/// H9: After a series of errors, the leader kept sending slowly even though the follower had recovered.
+/// <https://github.com/databendlabs/openraft/issues/1723>
 #[test]
-fn h9_burst_of_errors_leaves_no_trace() {
+fn h9_burst_of_errors_does_not_slow_later_replication() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.network.cut(NodeId(1), NodeId(2));

@@ -31,8 +31,10 @@ fn cluster_with(commands: &[&str]) -> Cluster {
     cluster
 }
 
-/// In another implementation, a leader committed an entry from an earlier term as soon as a majority had stored it.
-/// Such an entry can still be overwritten (Figure 8 of the Raft paper).
+/// B1: A leader committed an entry from an earlier term as soon as a majority had stored it. Such an entry can still be
+/// overwritten (Figure 8 of the Raft paper).
+/// <https://github.com/logcabin/logcabin/issues/44>
+/// <https://github.com/canonical/raft/commit/524f735>
 #[test]
 fn b1_entry_of_an_earlier_term_on_a_majority() {
     let mut cluster = Cluster::with_logs(&[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
@@ -50,8 +52,11 @@ fn b1_entry_of_an_earlier_term_on_a_majority() {
     assert_eq!(cluster.committed(1), 0);
 }
 
-/// In another implementation, a delayed duplicate of an old append arrived. The follower truncated its log after the
-/// entries in this append, and so deleted newer entries that it had already acknowledged.
+/// B2: A delayed duplicate of an old append arrived. The follower truncated its log after the entries in this append,
+/// and so deleted newer entries that it had already acknowledged.
+/// <https://github.com/databendlabs/openraft/commit/9540c904>
+/// <https://github.com/redpanda-data/redpanda/issues/17895>
+/// <https://github.com/redpanda-data/redpanda/issues/29849>
 #[test]
 fn b2_append_that_comes_again_removes_nothing() {
     let mut cluster = cluster_with(&[]);
@@ -89,8 +94,10 @@ fn b2_no_old_append_removes_anything() {
     }
 }
 
-/// In another implementation, the entry before an append had been compacted on the leader, which then sent term 0 for
-/// it. The follower accepted this as a match, although its log did not reach that far.
+/// B3: The entry before an append had been compacted on the leader, which then sent term 0 for it. The follower
+/// accepted this as a match, although its log did not reach that far.
+/// <https://github.com/etcd-io/raft/issues/31>
+/// <https://github.com/etcd-io/raft/commit/76f1249>
 #[test]
 fn b3_probe_after_compaction_matches_nothing() {
     let mut cluster = Cluster::of(3);
@@ -110,10 +117,17 @@ fn b3_probe_after_compaction_matches_nothing() {
     cluster.assert_agreement();
 }
 
-/// In another implementation, to find the last entry that its log had in common with a follower's, the leader stepped
-/// back by only one entry, or one page of entries, per message. With long logs this took very long, or never ended.
+/// B4: To find the last entry that its log had in common with a follower's, the leader stepped back by only one entry,
+/// or one page of entries, per message. With long logs this took very long, or never ended.
+/// <https://github.com/databendlabs/openraft/commit/6d53aa12>
+///
+/// B17: After several changes of leader, the end of a follower's log conflicted with the leader's log in many terms
+/// (Figure 7 of the Raft paper). The leader needed one message for each conflicting entry, or never found the last
+/// common one.
+/// <https://github.com/etcd-io/etcd/issues/11964>
+/// <https://github.com/tikv/raft-rs/issues/367>
 #[test]
-fn b4_and_b17_long_logs_that_differ_meet_in_few_turns() {
+fn b4_and_b17_last_common_entry_is_found_in_few_round_trips() {
     let (mut old, mut new) = (vec![1], vec![1]);
     old.extend([2; 100]);
     new.extend([3; 100]);
@@ -129,8 +143,10 @@ fn b4_and_b17_long_logs_that_differ_meet_in_few_turns() {
     assert!(appends <= 3, "{appends} appends for one difference");
 }
 
-/// In another implementation, a heartbeat response arrived after newer append responses. Its older position made the
-/// leader believe that the follower had lost entries.
+/// B6: A heartbeat response arrived after newer append responses. Its older position made the leader believe that the
+/// follower had lost entries.
+/// <https://github.com/databendlabs/openraft/issues/1500>
+/// <https://github.com/databendlabs/openraft/commit/2bdfae5d>
 #[test]
 fn b6_answer_to_a_heartbeat_comes_late() {
     let mut cluster = cluster_with(&[]);
@@ -144,9 +160,10 @@ fn b6_answer_to_a_heartbeat_comes_late() {
     assert_eq!((cluster.committed(1), cluster.progress(1, 2).matched), (2, LogIndex(2)));
 }
 
-/// In another implementation, after a connection error, the leader began to probe a follower again. Then a delayed
-/// acknowledgement from before the error arrived, and the leader counted entries that the follower had not
-/// acknowledged.
+/// B7: After a connection error, the leader began to probe a follower again. Then a delayed acknowledgement from before
+/// the error arrived, and the leader counted entries that the follower had not acknowledged.
+/// <https://github.com/databendlabs/openraft/commit/cecb5de8>
+/// <https://github.com/databendlabs/openraft/commit/fbbf37b1>
 #[test]
 fn b7_acknowledgement_from_before_a_reset() {
     let mut cluster = cluster_with(&["a"]);
@@ -168,7 +185,7 @@ fn b7_acknowledgement_from_before_a_reset() {
 /// The acknowledgement is even older: it was sent when the same node led an earlier term. The follower has lost the
 /// entry since then.
 #[test]
-fn b7_acknowledgement_from_an_earlier_office() {
+fn b7_acknowledgement_from_an_earlier_term() {
     // n1 and n2 had the entry 3@1, which n2 has acknowledged. Then n3 became the leader, and replaced it on n2.
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1, 1, 2], &[1, 1, 2], &[1, 1], &[1, 1]]);
     let late = envelope(2, 1, 1, Message::AppendAccepted { matched: LogIndex(3) });
@@ -179,10 +196,10 @@ fn b7_acknowledgement_from_an_earlier_office() {
     assert_eq!(cluster.progress(1, 2).matched, LogIndex::ZERO);
 }
 
-/// In another implementation, a leader became a follower and let the new leader overwrite entries that were already
-/// committed.
+/// B9: A leader became a follower and let the new leader overwrite entries that were already committed.
+/// <https://github.com/microsoft/CCF/issues/5674>
 #[test]
-fn b9_committed_entries_outlive_the_office() {
+fn b9_committed_entries_are_kept_after_stepping_down() {
     let mut cluster = cluster_with(&["a"]);
     cluster.step(append(2, 1, 2, EntryId::ZERO, run_after(0, &[2, 2, 2]), 0));
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 1], 2));
@@ -190,8 +207,8 @@ fn b9_committed_entries_outlive_the_office() {
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 1], 2));
 }
 
-/// In another implementation, a fuzzer generated append messages that made a follower read past the end of its log or
-/// of the message.
+/// B11: A fuzzer generated append messages that made a follower read past the end of its log or of the message.
+/// <https://github.com/etcd-io/etcd/issues/13603>
 #[test]
 fn b11_any_append_is_survived() {
     let mut cluster = Cluster::of(3);
@@ -224,8 +241,8 @@ fn follower() -> Node {
     Node::new(Config::new(NodeId(1), 1), disk, IoMode::AtOnce)
 }
 
-/// In another implementation, a follower crashed when it received an append that began before the first entry in its
-/// compacted log.
+/// B12: A follower crashed when it received an append that began before the first entry in its compacted log.
+/// <https://github.com/etcd-io/raft/issues/36>
 #[test]
 fn b12_append_from_below_the_first_entry() {
     let mut cluster = cluster_with(&["a", "b"]);
@@ -236,8 +253,10 @@ fn b12_append_from_below_the_first_entry() {
     assert_eq!(cluster.terms(2), [] as [u64; 0]);
 }
 
-/// In another implementation, acknowledgements arrived out of order and moved `nextIndex` back, to `matchIndex` or
-/// below it.
+/// B13: Acknowledgements arrived out of order and moved `nextIndex` back, to `matchIndex` or below it.
+/// <https://github.com/etcd-io/raft/issues/149>
+/// <https://github.com/tikv/raft-rs/issues/555>
+/// <https://github.com/tikv/raft-rs/issues/557>
 #[test]
 fn b13_acknowledgements_in_the_wrong_order() {
     let mut cluster = cluster_with(&[]);
@@ -253,8 +272,10 @@ fn b13_acknowledgements_in_the_wrong_order() {
     assert_eq!((progress.matched, progress.next), (LogIndex(4), LogIndex(5)));
 }
 
-/// In another implementation, a follower missed the message with the latest commit index. The leader sent the index
-/// again only with new entries, so without new proposals the follower never learned it.
+/// B16: A follower missed the message with the latest commit index. The leader sent the index again only with new
+/// entries, so without new proposals the follower never learned it.
+/// <https://github.com/etcd-io/raft/issues/137>
+/// <https://github.com/etcd-io/raft/issues/171>
 #[test]
 fn b16_commit_index_is_told_again() {
     let mut cluster = cluster_with(&[]);
@@ -268,9 +289,10 @@ fn b16_commit_index_is_told_again() {
     assert_eq!(cluster.committed(2), 2);
 }
 
-/// In another implementation, the leader repeated an append without any delay to a follower that rejected it each time.
-/// In another case, the append ended before the first conflicting entry. The follower accepted it each time, and the
-/// leader never got any further.
+/// B18: The leader repeated an append without any delay to a follower that rejected it each time. In another case, the
+/// append ended before the first conflicting entry. The follower accepted it each time, and the leader never got any
+/// further.
+/// <https://github.com/apache/ratis/issues/1132>
 #[test]
 fn b18_follower_that_lost_its_log_is_not_asked_for_ever() {
     let mut cluster = cluster_with(&["a", "b"]);
@@ -285,10 +307,9 @@ fn b18_follower_that_lost_its_log_is_not_asked_for_ever() {
     assert_eq!(cluster.applied(3), ["a", "b", "c"]);
 }
 
-/// In another implementation, the append ended before the first conflicting entry. The follower accepted it, and the
-/// leader sent the same append again, for ever.
+/// The second case of B18: the append ends before the first conflicting entry.
 #[test]
-fn b18_logs_part_beyond_the_first_message() {
+fn b18_logs_differ_beyond_the_first_message() {
     let logs: [&[u64]; 3] = [&[1, 1, 1, 1, 3], &[1, 1, 1, 1, 3], &[1, 1, 1, 2]];
     let mut cluster = Cluster::with_logs_and_config(&logs, |config| config.max_message_bytes = 1);
     cluster.elect(1);

@@ -82,6 +82,8 @@ fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
 
+/// I4: Each applied entry answered the client that had waited longest. After a change of leader, clients received
+/// responses to the commands of others.
 #[test]
 fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
     let mut cluster = Cluster::new(3, &options());
@@ -104,6 +106,11 @@ fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
     }
 }
 
+/// I3: A client waited forever for its response, because the leader stepped down with the command in its log, the state
+/// machine panicked, or the node was stopped.
+/// <https://github.com/databendlabs/openraft/issues/1816>
+/// <https://github.com/databendlabs/openraft/commit/dd29c2e9>
+/// <https://github.com/databendlabs/openraft/commit/43dd8b6f>
 #[test]
 fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
@@ -161,9 +168,6 @@ fn i1_a_command_in_the_state_machines_hands_outlives_its_leaders_office() {
     assert_eq!(cluster.node(1).status().waiting_proposals, 0);
 }
 
-/// In another library, a leader read the state and proposed a command that was based on it. Before the command was
-/// appended, another node had been the leader and had changed the state, and then the first one had become the leader
-/// again. So the command was based on an old state.
 #[test]
 fn j25_command_from_an_earlier_leadership_is_refused() {
     let mut cluster = Cluster::new(3, &options());

@@ -25,8 +25,8 @@ impl Cluster {
     }
 }
 
-/// In another library, a snapshot that became due while another one was being made was forgotten, and the log kept
-/// growing.
+/// D9: A snapshot became due while another one was still being created. It was never created, and the log kept growing.
+/// <https://github.com/databendlabs/openraft/issues/1829>
 #[test]
 fn d9_snapshot_comes_due_while_another_is_made() {
     let mut cluster = Cluster::new(3, &short_log());
@@ -40,8 +40,6 @@ fn d9_snapshot_comes_due_while_another_is_made() {
     assert_eq!(cluster.make_snapshot(1), Some(LogIndex(21)));
 }
 
-/// In another library, a client waited for a command that its leader had not committed, and that was then covered by a
-/// later leader's snapshot. The client waited for ever, or the node crashed.
 #[test]
 fn d10_snapshot_passes_over_the_command_of_a_deposed_leader() {
     let mut cluster = Cluster::new(3, &short_log());
@@ -164,8 +162,10 @@ fn a_follower_that_is_too_slow_does_not_fill_the_disk_and_is_sent_the_next_snaps
     assert_eq!(cluster.restored(), 2);
 }
 
-/// In another library, a follower that needed long to install a snapshot was sent the next one, because the leader had
-/// timed out or had compacted its log again meanwhile.
+/// J19: Installing a snapshot took longer than the leader's timeout, or the leader had compacted its log again in the
+/// meantime. The follower received one snapshot after another and never caught up.
+/// <https://github.com/ClickHouse/NuRaft/issues/121>
+/// <https://github.com/hashicorp/consul/issues/9609>
 #[test]
 fn j19_slow_restore_under_steady_writes() {
     let mut cluster = Cluster::new(3, &short_log());

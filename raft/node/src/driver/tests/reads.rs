@@ -103,7 +103,9 @@ fn where_leases_are_off_a_lease_query_asks_a_quorum() {
     assert_eq!(ticket.try_take(), answer(&[]));
 }
 
-/// In another library, a read that arrived at the moment in which its index was applied had to wait for the next write.
+/// J26: A read started at the same moment as the entry that it was waiting for was applied. The node did not notice
+/// that the entry was already applied, and the read waited for the next write.
+/// <https://github.com/apache/ratis/issues/1311>
 #[test]
 fn j26_read_of_an_index_that_is_just_being_applied() {
     let mut cluster = Cluster::new(3, &options());

@@ -3,8 +3,10 @@
 use super::{compaction::short_log, membership::add_voter, *};
 use crate::consensus::EntryKind;
 
-/// In another library, a snapshot contained a change of membership that came after it in the log. Another leader
-/// replaced that change, but after a restart the node still used it.
+/// J20: A snapshot contained a membership change that came later in the log than the snapshot itself. Another leader
+/// replaced this change, but after a restart the node used it anyway.
+/// <https://github.com/nats-io/nats-server/issues/8332>
+/// <https://github.com/ClickHouse/ClickHouse/issues/105784>
 #[test]
 fn j20_change_behind_the_snapshot_is_not_in_it() {
     let mut cluster = Cluster::new(3, &short_log());

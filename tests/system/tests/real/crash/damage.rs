@@ -6,7 +6,6 @@ use std::{
     os::unix::fs::FileExt as _,
     path::PathBuf,
     thread,
-    time::{Duration, Instant},
 };
 
 use crash::{
@@ -16,8 +15,7 @@ use crash::{
 use quorate::{Client, log::inspect};
 use tempfile::TempDir;
 
-/// How long something may take on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{MILLISECOND, REAL_TIMEOUT, wait_until};
 
 const PAGE: usize = 4096;
 
@@ -43,7 +41,7 @@ impl Cluster {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         let (directory, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_crash-test").into());
         let servers = Servers::new(program, directory.path().to_owned(), 3, arguments).unwrap();
-        let client = Client::builder(servers.member_addresses()).timeout(TIMEOUT).connect();
+        let client = Client::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).connect();
         let mut cluster = Self { servers, client, _directory: directory };
         cluster.start(&[1, 2, 3]);
         cluster.write(1..=10);
@@ -99,20 +97,11 @@ impl Cluster {
         file.write_all_at(&vec![byte; pages.len() * PAGE], (pages.start * PAGE) as u64).unwrap();
     }
 
-    fn snapshots(servers: &Servers, id: u64) -> Vec<PathBuf> {
-        let files = fs::read_dir(servers.data(id).join("log")).unwrap().map(|file| file.unwrap().path());
+    fn snapshots(&self, id: u64) -> Vec<PathBuf> {
+        let files = fs::read_dir(self.servers.data(id).join("log")).unwrap().map(|file| file.unwrap().path());
         files
             .filter(|path| path.extension().is_none() && path.to_string_lossy().contains("snapshot-"))
             .collect()
-    }
-
-    fn await_until(&mut self, what: &str, mut is_done: impl FnMut(&mut Servers) -> bool) {
-        let deadline = Instant::now() + TIMEOUT;
-        while !is_done(&mut self.servers) {
-            let logs = || [1, 2, 3].map(|id| fs::read_to_string(self.servers.log(id)).unwrap()).join("\n");
-            assert!(Instant::now() < deadline, "{}\nit has not happened that {what}", logs());
-            thread::sleep(Duration::from_millis(50));
-        }
     }
 
     /// Waits until these servers have applied the registers up to `last`.
@@ -120,14 +109,27 @@ impl Cluster {
         let expected: Vec<_> = (1..=last).map(|register| format!("{register}={}", value(register))).collect();
         let expected = expected.join(" ");
         for id in ids {
-            self.await_until(&format!("n{id} has {last} registers"), |servers| {
-                servers.ask(*id, "values 0", TIMEOUT).is_some_and(|values| values.contains(&expected))
+            wait_until(&format!("n{id} has {last} registers"), || {
+                self.servers.ask(*id, "values", REAL_TIMEOUT).is_some_and(|values| values.contains(&expected))
             });
         }
     }
 
-    fn await_line(&mut self, id: u64, text: &str) {
-        self.await_until(text, |servers| fs::read_to_string(servers.log(id)).unwrap().contains(text));
+    fn await_line(&self, id: u64, text: &str) {
+        wait_until(&format!("n{id} logs {text:?}"), || {
+            fs::read_to_string(self.servers.log(id)).unwrap().contains(text)
+        });
+    }
+}
+
+impl Drop for Cluster {
+    /// Shows the logs of the servers if the test has failed.
+    fn drop(&mut self) {
+        if thread::panicking() {
+            for id in 1..=3 {
+                println!("n{id}:\n{}", fs::read_to_string(self.servers.log(id)).unwrap_or_default());
+            }
+        }
     }
 }
 
@@ -192,10 +194,10 @@ fn running_servers_send_their_states_instead_of_damaged_snapshots() {
         .map(swap)
         .collect::<Vec<_>>()
         .into_iter()
-        .for_each(|mut call| assert_eq!(call.wait(TIMEOUT), Ok(0)));
+        .for_each(|mut call| assert_eq!(call.wait(REAL_TIMEOUT), Ok(0)));
     for id in 1..=2 {
-        cluster.await_until("there is a snapshot", |servers| !Cluster::snapshots(servers, id).is_empty());
-        for path in Cluster::snapshots(&cluster.servers, id) {
+        wait_until("there is a snapshot", || !cluster.snapshots(id).is_empty());
+        for path in cluster.snapshots(id) {
             // The server may have replaced this one meanwhile.
             let _damaged =
                 fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(b"damage", 300));
@@ -272,8 +274,10 @@ fn running_servers_start_again_after_they_have_repaired_one_range_after_another(
             cluster.fill(id, pages.clone(), 0);
         }
         for id in [2, 3] {
-            cluster.await_until("the log is repaired", |servers| {
-                !inspect(&servers.data(id).join("log")).unwrap().is_damaged()
+            wait_until("the log is repaired", || {
+                // Each inspection reads the whole log.
+                thread::sleep(50 * MILLISECOND);
+                !inspect(&cluster.servers.data(id).join("log")).unwrap().is_damaged()
             });
         }
     }

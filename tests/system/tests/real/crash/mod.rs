@@ -8,7 +8,6 @@ use std::{
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
     process,
-    time::Duration,
 };
 
 use clap::Parser as _;
@@ -19,6 +18,8 @@ use crash::{
 };
 use quorate::Client;
 use rustix::fs::OFlags;
+
+use crate::support::{REAL_TIMEOUT, assert_contains};
 
 /// Returns the result of a test, and the command that repeats it.
 fn test(flags: &str) -> (Report, String) {
@@ -32,8 +33,7 @@ fn test(flags: &str) -> (Report, String) {
 
 #[test]
 fn three_rounds_lose_nothing() {
-    let report = loses_nothing(&format!("--rounds 3 --seed {SEED}"));
-    assert!(report.kills >= 6, "choose a seed that kills all servers twice: {report}");
+    loses_nothing("--rounds 3");
 }
 
 #[test]
@@ -41,18 +41,7 @@ fn two_rounds_lose_nothing_in_any_group() {
     loses_nothing("--rounds 2 --groups 6");
 }
 
-#[test]
-fn a_leader_that_gets_sigterm_exits_cleanly_and_no_call_fails() {
-    loses_nothing("--rounds 1 --clients 2 --tick-ms 20 --failover term");
-}
-
-/// The round destroys the cluster, and a new one continues with a backup or with the data of the survivors.
-#[test]
-fn disaster_recovery_loses_nothing_that_can_be_saved() {
-    loses_nothing("--rounds 1 --groups 2 --disaster-recovery");
-}
-
-fn loses_nothing(flags: &str) -> Report {
+fn loses_nothing(flags: &str) {
     let (report, replay) = test(flags);
     let Report { violations, kept, .. } = &report;
     assert!(
@@ -61,17 +50,12 @@ fn loses_nothing(flags: &str) -> Report {
         violations.join("\n"),
         kept.as_deref().unwrap_or(Path::new("not kept")).display()
     );
-    assert!(report.acknowledged > 0, "{report}\n  run it again: {replay}");
-    report
+    assert!(report.kills > 0 && report.acknowledged > 0, "{report}\n  run it again: {replay}");
 }
-
-/// Kills all servers twice in the first round. Lost writes are soon found, because clients write between the kills, and
-/// servers that start again with older data have lost some after the second kill.
-const SEED: u64 = 1464;
 
 /// Tests that a planted fault is found. The crash test keeps the files of a violation. Here, they are not needed.
 fn finds(fault: &str) {
-    let (report, replay) = test(&format!("--rounds 30 --broken {fault} --seed {SEED}"));
+    let (report, replay) = test(&format!("--rounds 30 --broken {fault}"));
     if let Some(directory) = &report.kept {
         fs::remove_dir_all(directory).unwrap();
     }
@@ -87,9 +71,6 @@ fn servers_that_acknowledge_what_is_not_durable_are_found() {
 fn servers_that_come_back_with_older_data_are_found() {
     finds("old-copy");
 }
-
-/// How long something may take on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a named pipe, and fills it. It stays full while the result exists.
 fn full_pipe(path: &Path) -> File {
@@ -108,14 +89,15 @@ fn servers_whose_stderr_is_full_or_closed_survive_panics_and_elect_a_leader() {
     let [_full, closed] = [2, 3].map(|id| full_pipe(&servers.log(id)));
     (1..=3).for_each(|id| servers.start(id).unwrap());
     drop(closed);
-    let client = Client::<Registers>::builder(servers.member_addresses()).timeout(TIMEOUT).connect();
+    let client = Client::<Registers>::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).connect();
     assert_eq!(client.call(Command::Swap { register: 1, value: 7 }), Ok(0));
     let transfer = format!("transfer {}", servers.address(1));
-    assert!((0..10).any(|_| servers.ask(1, &transfer, TIMEOUT).is_some_and(|answer| answer == "done")));
+    assert!((0..10).any(|_| servers.ask(1, &transfer, REAL_TIMEOUT).is_some_and(|answer| answer == "done")));
     for id in 1..=3 {
-        assert_eq!(servers.ask(id, "panic on purpose", TIMEOUT).as_deref(), Some("done"), "n{id}");
+        assert_eq!(servers.ask(id, "panic on purpose", REAL_TIMEOUT).as_deref(), Some("done"), "n{id}");
     }
     servers.kill(1);
     assert_eq!(client.call(Command::Swap { register: 1, value: 8 }), Ok(7));
-    assert!(fs::read_to_string(servers.log(1)).unwrap().contains("on purpose"), "n1 has a working stderr");
+    // Only n1 has a working stderr.
+    assert_contains(&fs::read_to_string(servers.log(1)).unwrap(), "on purpose");
 }

@@ -90,6 +90,8 @@ fn k2_derived_secret_proves_no_stronger_role_and_opens_no_node_connection() {
     }
 }
 
+/// K2: Clients had the same secret as the servers. Each of them could send Raft messages, and pose as a server to other
+/// clients.
 #[test]
 fn k2_only_the_certificate_of_a_server_opens_a_connection_of_a_node() {
     let (data, [address], authority) = (tempfile::tempdir().unwrap(), real_addresses(), Authority::new("a"));

@@ -149,6 +149,8 @@ impl Caller {
     }
 }
 
+/// K1: Every caller that had authenticated could send every request. A client could remove servers, and its bytes could
+/// be read as an internal command: one small request removed all groups.
 #[test]
 fn k1_each_role_is_served_exactly_its_requests() {
     with_each_protection(|credential| {

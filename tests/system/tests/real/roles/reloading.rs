@@ -20,6 +20,8 @@ fn is_open(connection: &mut RawClient) -> bool {
     connection.send(0, &[1, 0, 1, 2]).is_ok() && connection.receive().is_ok()
 }
 
+/// K3: A certificate expired without a warning. New keys needed a restart, and the connections of a key that was
+/// removed stayed open.
 #[test]
 fn k3_the_secret_of_a_running_cluster_is_changed() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());

@@ -42,6 +42,9 @@ fn h13_a_modest_client_does_not_wait_behind_queued_reads() {
     [Load::Query, Load::Watch].into_iter().for_each(modest_client_waits_for_one_window);
 }
 
+/// H15: Cheap commands widened the window of a client, which then filled the log with expensive ones. All other clients
+/// waited until those were applied.
+///
 /// The limits are the widest windows in the guide's page of limits. A server forgets a client that is idle for 10 s.
 #[test]
 fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
@@ -58,6 +61,8 @@ fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
     }
 }
 
+/// H13: A leader worked off all waiting reads or commands before it did anything else. A burst of expensive ones
+/// starved the other clients, and delayed the heartbeats until another leader was elected.
 #[test]
 fn h13_the_loop_ticks_while_its_state_machine_has_a_backlog() {
     simulate(|| {

@@ -22,6 +22,8 @@ fn held(server: &Server<Costly>) -> usize {
     metric(server, "quorate_client_bytes")
 }
 
+/// H12: A server limited the number of a client's requests, but not the size of their replies. A few clients that asked
+/// for much and read nothing used up its memory.
 #[test]
 fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
     simulate(|| {
@@ -112,6 +114,10 @@ fn batches_keep_order_and_replies_with_a_small_window_and_small_messages() {
     });
 }
 
+/// H16: A quota was kept for each id that a client had chosen itself. One connection invented many ids, and displaced
+/// the sessions of all others.
+///
+/// This library has no quotas, and a client replaces a session that was displaced.
 #[test]
 fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
     simulate(|| {
@@ -182,6 +188,8 @@ fn h14_replies_and_states_that_are_too_large_are_errors_that_say_why() {
     });
 }
 
+/// H14: A reply was larger than the client or the server allowed. The command was applied, but the error did not say
+/// so, or the client repeated it until its timeout.
 #[test]
 fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
     simulate(|| {

@@ -72,7 +72,9 @@ impl Site {
     }
 
     fn start_all(&self, states: [List; 3]) -> [Server<List>; 3] {
-        start_with([0, 1, 2].map(|at| (self.builder(at), states[at].clone()))).map(Result::unwrap)
+        let [one, two, three] = states;
+        start_with([(0, one), (1, two), (2, three)].map(|(at, state)| (self.builder(at), state)))
+            .map(Result::unwrap)
     }
 
     fn skip(&self, group: &str, index: u64) -> Operation {

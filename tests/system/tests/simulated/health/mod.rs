@@ -40,6 +40,8 @@ fn has_failed(server: &Server<Words>) -> bool {
     server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::StateFailed)
 }
 
+/// L1: A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
+/// stopped the cluster.
 #[test]
 fn l1_follower_whose_disk_hangs_does_not_count() {
     simulate(|| {
@@ -77,6 +79,8 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
     });
 }
 
+/// L2: A state machine was stuck, and nothing reported it, because the code that would have done so ran on the same
+/// thread.
 #[test]
 fn l2_endless_query_or_apply_is_reported_by_the_server_that_it_blocks() {
     simulate(|| {
@@ -143,6 +147,8 @@ fn l3_directory_without_permissions_is_no_full_disk() {
     });
 }
 
+/// L4: A server that had just started was reported as healthy, before it had reached the command at which its state
+/// fails.
 #[test]
 fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
     simulate_with_panics(|| {
@@ -168,6 +174,8 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
     });
 }
 
+/// L7: A follower heard its leader, but could not send to it. It fell behind for ever, and its readiness probe still
+/// succeeded.
 #[test]
 fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
     simulate(|| {

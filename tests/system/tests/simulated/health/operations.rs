@@ -17,6 +17,8 @@ fn await_obstacle(operation: &mut Operation, words: &str) {
     });
 }
 
+/// L6: Operations asked only whether a server answers. So they gave a vote or the leadership to a replica that had
+/// failed, or removed a healthy voter beside it.
 #[test]
 fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
     simulate_with_panics(|| {

@@ -17,6 +17,8 @@ fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addr
     }
 }
 
+/// E21: All servers came back with their data at new addresses. The new addresses had to be committed, which needed a
+/// leader, which needed the new addresses. The cluster never had a leader again.
 #[test]
 fn e21_all_servers_move_while_strangers_take_their_old_addresses() {
     simulate(|| {
@@ -39,6 +41,8 @@ fn e21_all_servers_move_while_strangers_take_their_old_addresses() {
     });
 }
 
+/// E22: Servers swapped their addresses. Each was refused because the other one was still listed at its new address,
+/// and the answer of one server was taken for that of the other.
 #[test]
 fn e22_servers_that_rotate_their_addresses_keep_their_ids() {
     simulate(|| {

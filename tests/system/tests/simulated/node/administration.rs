@@ -30,8 +30,9 @@ fn voter_is_added_and_the_leader_is_removed() {
     });
 }
 
-/// In another library, a new voter counted towards the quorum at once, even if it was not running. Then nothing could
-/// be committed any more.
+/// E16: A voter was added that was not running. The larger cluster then needed one more vote for a majority, and could
+/// not get it.
+/// <https://github.com/f-rustrated/EastGuard/issues/150>
 #[test]
 fn e16_new_voter_that_does_not_run_blocks_no_commit() {
     simulate(|| {
@@ -49,7 +50,12 @@ fn e16_new_voter_that_does_not_run_blocks_no_commit() {
     });
 }
 
-/// In another library, a change of membership waited for a follower that hung, and blocked the whole node.
+/// E17: During a membership change, the leader made a blocking call to a follower that did not respond. The leader
+/// could do nothing else.
+/// <https://github.com/databendlabs/openraft/issues/1810>
+///
+/// By design: the core never makes a blocking call. It passes messages to the transport, which must not block, and the
+/// responses arrive as separate messages.
 #[test]
 fn e17_follower_that_hangs_delays_no_change_of_membership() {
     simulate(|| {
@@ -61,7 +67,9 @@ fn e17_follower_that_hangs_delays_no_change_of_membership() {
     });
 }
 
-/// In another library, a new voter that had caught up with a snapshot alone stayed a learner until the next write.
+/// J24: A new voter had caught up through a snapshot alone. It was promoted from learner to voter only after the next
+/// write by a client.
+/// <https://github.com/rabbitmq/ra/issues/584>
 #[test]
 fn j24_new_voter_catches_up_by_snapshot_alone() {
     simulate(|| {

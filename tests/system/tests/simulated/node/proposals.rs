@@ -105,8 +105,6 @@ fn invalid_messages_do_not_stop_a_node() {
     });
 }
 
-/// In another implementation, a leader's command was appended although another node had been the leader since the
-/// command was computed.
 #[test]
 fn j25_command_for_a_term_that_is_over_is_refused() {
     simulate(|| {

@@ -126,7 +126,7 @@ fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
 fn stop_does_not_wait_for_the_end_of_a_snapshot() {
     simulate(|| {
         let mut nodes = Nodes::start_with(1, |nodes| {
-            (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1000)
+            (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1000);
         });
         nodes.apply(N1, "endless snapshots");
         nodes.apply(N1, &"x".repeat(2000));

@@ -80,7 +80,11 @@ fn restarted_node_begins_with_its_snapshot() {
     });
 }
 
-/// In another implementation, the thread that sends heartbeats and answers clients also created large snapshots.
+/// D16: The leader serialized a large snapshot on the same thread that sends heartbeats. Its followers timed out and
+/// elected another leader, each time.
+/// <https://github.com/camunda/camunda/issues/6269>
+/// <https://github.com/etcd-io/etcd/issues/3777>
+/// <https://github.com/etcd-io/etcd/issues/8553>
 #[test]
 fn d16_node_works_on_while_it_makes_a_snapshot() {
     simulate(|| {

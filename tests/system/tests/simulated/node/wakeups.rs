@@ -57,7 +57,9 @@ fn in_each_way(test: impl Fn(Alone)) {
     });
 }
 
-/// In another implementation, the work that a message caused was done only when the next message arrived.
+/// J28: A node processed a message but executed the resulting work only when the next message arrived. If none arrived,
+/// the work was never done.
+/// <https://github.com/databendlabs/openraft/commit/c37ac891>
 #[test]
 fn j28_follower_carries_out_the_last_message_before_a_silence() {
     in_each_way(|follower| {

@@ -177,8 +177,10 @@ fn snapshot_is_resumed_where_its_connection_broke() {
     }
 }
 
-/// In another implementation, chunks of an interrupted transfer became part of the next one, because the checksum
-/// covered only the last chunk.
+/// J17: The transfer of a snapshot was interrupted. Some of its chunks became part of the next snapshot, which was not
+/// detected because the checksum covered only the last chunk.
+/// <https://github.com/deventlab/d-engine/issues/368>
+/// <https://github.com/camunda/camunda/issues/57874>
 #[test]
 fn j17_pieces_of_two_snapshots_never_mix() {
     // The next snapshot has the same size. It is a later one, or claims to be the same, or is from the next leader or term.

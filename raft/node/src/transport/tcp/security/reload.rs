@@ -248,6 +248,8 @@ mod tests {
         }
     }
 
+    /// L8: Reading the file of the secret blocked on a file system that hung. The server ignored all later changes of
+    /// the secret, and did not say so.
     #[test]
     fn l8_reload_that_hangs_is_an_error_until_it_ends() {
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -2,14 +2,6 @@
 //!
 //! `QUORATE_SEEDS` sets the number of seeds of each profile.
 
-#![expect(
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stdout,
-    clippy::unwrap_used,
-    reason = "a test should fail at once if an assumption is wrong, and show it"
-)]
-
 mod efficiency;
 mod log_time;
 mod plans;
