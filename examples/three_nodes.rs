@@ -18,7 +18,7 @@ use std::{
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::{
     GroupId, Node, Options, Outcome, RestoreError, StateMachine,
-    consensus::{Bytes, Config, LogIndex, Membership, NodeId, SnapshotWriter, StateRole},
+    consensus::{Bytes, Config, LogIndex, Membership, NodeId, StateRole, WriteSnapshotFn},
     logging,
     transport::tcp::{Identity, Secret, TcpOptions, TcpTransport},
 };
@@ -48,7 +48,7 @@ impl StateMachine for Counter {
     }
 
     /// The snapshot replaces the old entries of the log when it is compacted.
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let total = self.total;
         Box::new(move |output| write!(output, "{total}"))
     }
@@ -150,7 +150,7 @@ fn add(member: &Member, amount: i64) -> Result<i64> {
         match member.node.handle().propose(amount.to_string()).wait(PATIENCE)? {
             Outcome::Applied(total) => return total.ok_or_else(|| "the total is out of range".into()),
             // The command certainly had no effect, so it is safe to retry it when there is a new leader.
-            Outcome::NotAccepted(refusal) => println!("  {refusal}"),
+            Outcome::Refused(refusal) => println!("  {refusal}"),
             // The command may have taken effect, so a retry could add the amount twice. A `Server` retries safely.
             Outcome::Unknown(reason) => return Err(reason.to_string().into()),
         }

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use quorate::{
-    consensus::{LogIndex, SnapshotWriter},
+    consensus::{LogIndex, WriteSnapshotFn},
     node::{RestoreError, StateMachine},
 };
 
@@ -26,7 +26,7 @@ impl StateMachine for Counter {
         self.0
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let count = self.0;
         Box::new(move |output| output.write_all(&count.to_be_bytes()))
     }

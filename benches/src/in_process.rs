@@ -149,7 +149,7 @@ fn elect(nodes: &[Node<Counter>]) -> Result<Handle<Counter>, Failure> {
 fn applied(outcome: &Outcome<impl Debug>) -> Result<(), Failure> {
     match outcome {
         Outcome::Applied(_) => Ok(()),
-        Outcome::NotAccepted(_) | Outcome::Unknown(_) => {
+        Outcome::Refused(_) | Outcome::Unknown(_) => {
             Err(format!("a command was not applied: {outcome:?}").into())
         }
     }

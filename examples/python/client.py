@@ -15,11 +15,11 @@ from connection import Connection, Error
 POSTCARD, CBOR = b"\x01", b"\x02"
 # The variants of requests, and their fields.
 GROUP_REQUEST, MAIN_GROUP = 0, 1
-PROPOSE, READ, ROUTING = 0, 1, 2
+PROPOSE, READ, TOPOLOGY = 0, 1, 2
 QUERY, LINEARIZABLE, IN_FOREGROUND = 0, 0, 0
 OPEN_SESSION, SESSION_COMMAND, CLOSE_SESSION = 0x31, 0x32, 0x33
 # The variants of responses, and of their fields.
-APPLIED, READ_RESULT, ROUTING_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
+APPLIED, READ_RESULT, TOPOLOGY_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
 PERMANENT_RESPONSES = {6: "not understood", 15: "group removed", 16: "forbidden"}
 SESSION_APPLIED, SESSION_OPENED, SESSION_REFUSED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
@@ -140,8 +140,8 @@ class Client:
         """Connects to the first address, and learns the addresses of the other servers."""
         self.connection = Connection(self.addresses[0], self.secret, self.cluster)
         self.cluster = self.connection.cluster or self.cluster
-        variant, response = self._send(numbers(ROUTING), deadline)
-        if variant == ROUTING_RESULT:
+        variant, response = self._send(numbers(TOPOLOGY), deadline)
+        if variant == TOPOLOGY_RESULT:
             members = [response.text() for _ in range(response.number())]
             self.addresses = unique(self.addresses + members)
 

@@ -27,7 +27,7 @@ use crate::cluster::Cluster;
 pub(crate) struct DataDir {
     pub(crate) storage: DiskStorage,
     /// How often the node was started on this directory, including this time.
-    pub(crate) life: u64,
+    pub(crate) boot_count: u64,
 }
 
 /// Opens the log of this node, or creates a new one.
@@ -44,9 +44,9 @@ pub(crate) fn open(
     let initial_members = Membership::of_voters(cluster.ids());
     // From here on the log is locked. Nothing is written to it before the names were checked.
     let log = DiskLog::open(directory.join("log"), options, logger)?;
-    let life = next_boot(&directory, cluster)?;
+    let boot_count = next_boot(&directory, cluster)?;
     let storage = log.group(GroupId::DEFAULT, cluster.own_id(), initial_members)?;
-    Ok(DataDir { storage, life })
+    Ok(DataDir { storage, boot_count })
 }
 
 /// Converts the name of a node to that of a directory. Different names stay different, and no name leads out of the
@@ -70,29 +70,30 @@ struct Identity {
     node_id: String,
     /// Sorted.
     node_ids: Vec<String>,
-    life: u64,
+    #[serde(rename = "life")]
+    boot_count: u64,
 }
 
 /// Checks that the directory belongs to this node, or marks a new one. Counts the starts.
 fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
     let path = directory.join("cluster.json");
     let failed = |source| DataError::Io { path: path.clone(), source };
-    let earlier_lives = match fs::read(&path) {
+    let earlier_boots = match fs::read(&path) {
         Ok(bytes) => {
             let kept: Identity = serde_json::from_slice(&bytes).map_err(io::Error::from).map_err(failed)?;
             if kept.node_id != cluster.own_name() || kept.node_ids != cluster.names() {
                 return Err(DataError::Another { path, node: kept.node_id, names: kept.node_ids.join(", ") });
             }
-            kept.life
+            kept.boot_count
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
         Err(error) => return Err(failed(error)),
     };
-    let life = earlier_lives.saturating_add(1);
+    let boot_count = earlier_boots.saturating_add(1);
     let identity =
-        Identity { node_id: cluster.own_name().to_owned(), node_ids: cluster.names().to_vec(), life };
+        Identity { node_id: cluster.own_name().to_owned(), node_ids: cluster.names().to_vec(), boot_count };
     save(directory, &path, &identity).map_err(failed)?;
-    Ok(life)
+    Ok(boot_count)
 }
 
 /// Writes `identity` atomically and durably. This must happen before the node sends anything.

@@ -110,12 +110,13 @@ impl NodeOptions {
         self.seed.unwrap_or_else(|| RandomState::new().hash_one(0))
     }
 
-    /// Returns the configuration of node `id` for this life, with the seed of the cluster.
-    pub(crate) fn config(&self, id: NodeId, seed: u64, life: u64) -> Config {
-        // The nodes of a cluster must have different election timeouts, and no life may use the same request numbers as
+    /// Returns the configuration of node `id` for this boot, with the seed of the cluster.
+    pub(crate) fn config(&self, id: NodeId, seed: u64, boot_count: u64) -> Config {
+        // The nodes of a cluster must have different election timeouts, and no boot may use the same request numbers as
         // an earlier one. The odd factors make all these seeds different.
         let of_node = seed.wrapping_add(id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15));
-        let mut config = Config::new(id, of_node.wrapping_add(life.wrapping_mul(0xD1B5_4A32_D192_ED03)));
+        let mut config =
+            Config::new(id, of_node.wrapping_add(boot_count.wrapping_mul(0xD1B5_4A32_D192_ED03)));
         config.election_ticks = self.election_ticks;
         config.heartbeat_ticks = self.heartbeat_ticks;
         config.max_entry_bytes = COMMAND_BYTES_MAX;
@@ -206,8 +207,9 @@ mod tests {
     #[test]
     fn nodes_with_the_same_seed_draw_different_timeouts_in_all_their_lives() {
         let options = parse(&["--seed", "5"]).unwrap();
-        let lives = (1..=9).flat_map(|id| (0..100).map(move |life| (NodeId(id), life)));
-        let seeds: Vec<u64> = lives.map(|(id, life)| options.config(id, options.seed(), life).seed).collect();
+        let boots = (1..=9).flat_map(|id| (0..100).map(move |boot_count| (NodeId(id), boot_count)));
+        let seeds: Vec<u64> =
+            boots.map(|(id, boot_count)| options.config(id, options.seed(), boot_count).seed).collect();
         for (position, seed) in seeds.iter().enumerate() {
             assert!(!seeds[..position].contains(seed));
         }

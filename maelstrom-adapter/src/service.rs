@@ -73,26 +73,26 @@ impl<S: Replicated> Service<S> {
             return self.start(MemStorage::with_voters(cluster.ids()), 1, cluster, outbox);
         };
         let kept = data_dir::open(parent, &cluster, self.options.disk(), self.logger.clone());
-        let DataDir { storage, life } = kept.map_err(|error| crash(&error))?;
-        self.start(storage, life, cluster, outbox)
+        let DataDir { storage, boot_count } = kept.map_err(|error| crash(&error))?;
+        self.start(storage, boot_count, cluster, outbox)
     }
 
-    /// Starts the node on `storage`. `life` counts how often it was started there.
+    /// Starts the node on `storage`. `boot_count` counts how often it was started there.
     fn start(
         &mut self,
         storage: impl StorageWriter + 'static,
-        life: u64,
+        boot_count: u64,
         cluster: Cluster,
         outbox: &Outbox,
     ) -> Result {
         let (id, seed) = (cluster.own_id(), self.options.seed());
         let names = cluster.names();
-        info!(self.logger, "this is {} of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "life" => life);
+        info!(self.logger, "this is {} of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "boot" => boot_count);
         let logger = with_names(self.logger.clone(), names);
         let is_first = cluster.ids().next() == Some(id);
         let links = Links::new(cluster, self.options.answer_timeout());
         let node = Node::start(
-            self.options.config(id, seed, life),
+            self.options.config(id, seed, boot_count),
             self.options.runtime(),
             PanicSafe::new(self.state.clone()),
             storage,
@@ -104,7 +104,7 @@ impl<S: Replicated> Service<S> {
         self.requests.start_timer().map_err(|error| crash(&error))?;
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
-        if life == 1 && is_first {
+        if boot_count == 1 && is_first {
             // This gives a new cluster a leader at once. If the other nodes are not running yet, there is an election a
             // little later.
             handle.campaign();
@@ -270,7 +270,7 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
     /// Returns whether to repeat a request that began at `begin`. It must have been refused after waiting for a leader, and
     /// its client must have enough time left for another such wait.
     fn tries_again<T>(&self, outcome: &Outcome<T>, begin: Instant) -> bool {
-        matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader)
+        matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader)
             && begin.elapsed() > self.leader_timeout / 2
             && self.requests.time_left(self.id) > self.leader_timeout
     }
@@ -280,7 +280,7 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
 fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
     match outcome {
         Outcome::Applied(result) => result,
-        Outcome::NotAccepted(refusal) => {
+        Outcome::Refused(refusal) => {
             let is_malformed =
                 matches!(refusal.reason, RefusalReason::TooLarge { .. } | RefusalReason::UnknownCommand);
             let code =

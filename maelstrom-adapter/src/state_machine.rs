@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_node::typed::{decode, decode_command, encode};
 use quorate_node::{
     Replicated, RestoreError, StateMachine, UnknownCommand,
-    consensus::{LogIndex, SnapshotWriter},
+    consensus::{LogIndex, WriteSnapshotFn},
 };
 
 /// A replicated state that survives panics of its commands.
@@ -88,7 +88,7 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         unless_it_panics(|| self.state.query(&request))
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let backup = Backup::of(&self.state);
         let state = Arc::clone(&backup.state);
         self.backup.replace(backup);

@@ -11,7 +11,7 @@ pub use crate::{
 };
 pub use quorate_consensus::debug_as_display;
 
-/// The commands of sessions and their state machine, for tests of their formats.
+/// The commands of sessions and their responses, for tests that send them as bytes.
 pub mod sessions {
     pub use crate::sessions::{
         FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse,

@@ -37,8 +37,8 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     let admin = options.admin()?;
     match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
         // Unlike other operations, this one ends with the command.
-        Err(Failure::InProgress(obstacle)) => {
-            return Err(Failure::Failed(format!("the backup was given up at the --timeout ({obstacle})")));
+        Err(Failure::InProgress(blocker)) => {
+            return Err(Failure::Failed(format!("the backup was given up at the --timeout ({blocker})")));
         }
         end => end?,
     }

@@ -58,14 +58,14 @@ pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Fa
     let (begin, timeout) = (Instant::now(), options.timeout.unwrap_or(Duration::MAX));
     loop {
         match operation.wait(timeout.saturating_sub(begin.elapsed()).min(INTERVAL)) {
-            Err(AdminError::InProgress(obstacle)) if begin.elapsed() < timeout => {
-                bar.set_message(obstacle);
+            Err(AdminError::InProgress(blocker)) if begin.elapsed() < timeout => {
+                bar.set_message(blocker);
                 bar.tick();
             }
             end => {
                 bar.finish_and_clear();
-                let Err(AdminError::InProgress(obstacle)) = end else { return Ok(end?) };
-                return Err(Failure::InProgress(obstacle));
+                let Err(AdminError::InProgress(blocker)) = end else { return Ok(end?) };
+                return Err(Failure::InProgress(blocker));
             }
         }
     }

@@ -144,14 +144,14 @@ pub enum UsageError {
     },
     /// An entry was reported as applied before a `Ready` had handed it out.
     #[error(
-        "entry {index} was reported as applied, but the entries were handed out only up to {handed_out}: apply \
+        "entry {index} was reported as applied, but the entries were handed out only up to {dispatched}: apply \
          Ready::committed_entries, and not Ready::entries"
     )]
-    NotHandedOut {
+    NotDispatched {
         /// The index that was reported.
         index: LogIndex,
         /// The last entry that was handed out to be applied.
-        handed_out: LogIndex,
+        dispatched: LogIndex,
     },
 }
 
@@ -416,7 +416,7 @@ pub enum StepError {
         /// The committed entry of this node.
         ours: EntryId,
     },
-    /// The same, as the leader sees it.
+    /// The leader's view of [`CommittedDiffers`](Self::CommittedDiffers).
     #[error(
         "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted after losing \
          data: stop {from} and keep its data, which may be the only copy"

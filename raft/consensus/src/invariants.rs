@@ -125,8 +125,8 @@ pub(super) fn check_state(raft: &Raft) {
     let last = log.last_id();
     assert!(last.term <= term, "the last entry {last} is of a later term than {term}");
     assert!(term <= Term::LAST, "term {term} is beyond the last valid one");
-    let shown = raft.matched_prefix.shown;
-    assert!(shown <= last.index, "the leader has the same log up to {shown}, and this one ends at {last}");
+    let verified = raft.matched_prefix.verified;
+    assert!(verified <= last.index, "the log matches the leader's up to {verified}, and ends at {last}");
     assert!(raft.settled <= log.applying(), "the change at {} is settled, and not in force", raft.settled);
 
     assert!(

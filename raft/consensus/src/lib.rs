@@ -91,8 +91,8 @@
 //!
 //! # How to read the code
 //!
-//! [`RawNode`] is the public interface. `raft/mod.rs` has the state of a node. `role.rs` has the data of each role, and is
-//! the only file in which the role, the term and the vote change. `step.rs` compares the terms of messages, and has the
+//! [`RawNode`] is the public interface. `raft/mod.rs` has the state of a node. `role.rs` has the data of each role, and
+//! the transitions between them. `step.rs` compares the terms of messages, and has the
 //! table of their handlers. Then there is one file for each part of the protocol, with requests and answers together,
 //! as described above. `log` tracks the positions in the log, with the help of `in_memory.rs`. `progress` is the leader's
 //! view of its followers. `quorum` computes majorities, for one or two sets of voters. `storage` is the interface to
@@ -169,7 +169,7 @@ pub use ready::{
 pub use status::{Elections, Progress, ProgressState, Status};
 pub use storage::{HardState, RaftState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};
 #[cfg(feature = "std")]
-pub use storage::{MemStorage, SnapshotSaver, SnapshotSource, SnapshotWriter};
+pub use storage::{MemStorage, SnapshotSaver, SnapshotSource, WriteSnapshotFn};
 pub use types::{EntryId, LogIndex, NodeId, Term};
 
 pub use bytes::{Bytes, BytesMut};

@@ -200,7 +200,7 @@ impl RawNode {
         let copy = self.is_traced().then(|| envelope.clone());
         let result = self.checked(|raft| raft.step(envelope));
         if let Some(envelope) = copy {
-            self.notify_tracers(&Call::Step { envelope: &envelope, is_sound: result.is_ok() });
+            self.notify_tracers(&Call::Step { envelope: &envelope, is_valid: result.is_ok() });
         }
         result
     }
@@ -391,9 +391,9 @@ impl RawNode {
         if let Some(error) = &self.usage_error {
             return Err(ReadyError::Usage(**error));
         }
-        let (mut ready, handed_out) = (self.spare.take().unwrap_or_default(), self.raft.log.applying());
+        let (mut ready, dispatched) = (self.spare.take().unwrap_or_default(), self.raft.log.applying());
         self.checked(|raft| take_work(raft, &mut ready))?;
-        let has_conf_change = handed_out < self.raft.log.latest_change()
+        let has_conf_change = dispatched < self.raft.log.latest_change()
             && ready.committed_entries.iter().flatten().any(Entry::is_change);
         self.add_state_changes(&mut ready, has_conf_change);
         if cfg!(debug_assertions) {
@@ -531,7 +531,7 @@ impl RawNode {
             return self.fail(UsageError::NotWritten { number });
         }
         self.raft.outbox.persisted = number;
-        self.may_have_ready |= self.checked(|raft| raft.on_written(number));
+        self.may_have_ready |= self.checked(|raft| raft.on_persisted(number));
     }
 
     /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now: votes, and
@@ -550,9 +550,9 @@ impl RawNode {
     /// there. Indexes may be left out, or be repeated.
     #[inline]
     pub fn advance_apply_to(&mut self, index: LogIndex) {
-        let handed_out = self.raft.log.applying();
-        if index > handed_out {
-            self.fail(UsageError::NotHandedOut { index, handed_out });
+        let dispatched = self.raft.log.applying();
+        if index > dispatched {
+            self.fail(UsageError::NotDispatched { index, dispatched });
         }
         if self.usage_error.is_none() {
             self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
@@ -593,13 +593,6 @@ impl RawNode {
     /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has compacted them.
     pub fn release_entries(&mut self, last: LogIndex) {
         self.checked(|raft| raft.log.release(last));
-    }
-
-    /// Whether the node needs [`advance_apply_to`](Self::advance_apply_to) soon, to hand out more entries or to go on with a change
-    /// of membership. If not, the report can wait. The applied entries then stay in memory for longer.
-    #[must_use]
-    pub fn awaits_applied(&self) -> bool {
-        self.raft.awaits_applied()
     }
 }
 

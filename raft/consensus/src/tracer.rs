@@ -28,7 +28,7 @@ pub enum Call<'a> {
         /// The message.
         envelope: &'a Envelope,
         /// Whether the call returned no error.
-        is_sound: bool,
+        is_valid: bool,
     },
     /// [`RawNode::ready`] returns this.
     Ready {

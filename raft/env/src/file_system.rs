@@ -45,7 +45,7 @@ pub trait FileSystem: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the paths of the files in a directory, in any order.
+    /// Returns the names of the files in a directory, without the directory, in any order.
     ///
     /// # Errors
     /// Returns the error of the operating system.

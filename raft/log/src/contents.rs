@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::recovery::{Listing, Reading, Replay};
+use super::recovery::{Listing, ReadOptions, Replay};
 use crate::{
     consensus::{EntryId, LogIndex},
     env::FileSystem,
@@ -53,7 +53,7 @@ impl LogContents {
     /// Returns the error with which a server would fail to open the log.
     pub fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(files, directory)?;
-        let mut found = Replay::read(files, &listing, Reading::READ_ONLY, &mut |_, _| {})?;
+        let mut found = Replay::read(files, &listing, ReadOptions::READ_ONLY, &mut |_, _| {})?;
         found.check(files, directory, OnDamage::Repair)?;
         Ok(Self {
             groups: found.groups.iter().map(|log| (log.id, GroupContents::of(log))).collect(),

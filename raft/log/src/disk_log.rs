@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 use super::{
     disk_storage::DiskStorage,
     error::{Damage, OpenError},
-    format::record::{Change, Frame, GroupFrame, Mark},
+    format::record::{Change, Frame, GroupFrame, LogStart},
     groups::GroupLog,
     log_state::LogState,
     writer::{LogWriter, open_log::OpenLog, require},
@@ -38,9 +38,9 @@ pub struct DiskLog {
     pub(super) open: Arc<OpenLog>,
 }
 
-/// The size of a log, and the room for it.
+/// The size of a log, and the free space on its disk.
 #[derive(Clone, Copy, Default)]
-pub struct Room {
+pub struct DiskUsage {
     /// The size of the entries and snapshots.
     pub used_bytes: u64,
     /// The size of the files, which are created with their full size in advance.
@@ -59,7 +59,7 @@ impl DiskLog {
 
     /// Measures the log and its disk, and warns if that is almost full. A disk that hangs blocks this.
     #[doc(hidden)]
-    pub fn room(&self) -> Option<Room> {
+    pub fn disk_usage(&self) -> Option<DiskUsage> {
         let (unused_bytes, segment_bytes) = {
             let writer = self.open.writer().ok()?;
             (writer.staged.free_bytes() + writer.background.spare_bytes(), writer.background.segment_bytes())
@@ -67,7 +67,8 @@ impl DiskLog {
         let shared = &self.open.shared;
         let (allocated_bytes, free_bytes) =
             (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes));
-        Some(Room { used_bytes: allocated_bytes.saturating_sub(unused_bytes), allocated_bytes, free_bytes })
+        let used_bytes = allocated_bytes.saturating_sub(unused_bytes);
+        Some(DiskUsage { used_bytes, allocated_bytes, free_bytes })
     }
 
     /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write that is in progress.
@@ -125,7 +126,7 @@ impl DiskLog {
         if held.as_ref().is_some_and(|log| log.is_open()) {
             return Err(OpenError::GroupInUse(group));
         }
-        let held_replica = held.as_ref().and_then(|log| log.state.read().mark.replica);
+        let held_replica = held.as_ref().and_then(|log| log.state.read().start.replica);
         if let Some(held) = held_replica.filter(|held| !is_same_server(group, *held, replica)) {
             return Err(OpenError::OtherServer { group, held, replica });
         }
@@ -154,8 +155,8 @@ impl DiskLog {
                 log
             }
             None => {
-                let mark = Mark { replica: Some(replica), membership: initial, ..Mark::default() };
-                begin(&mut writer, group, mark).map_err(failed)?
+                let start = LogStart { replica: Some(replica), membership: initial, ..LogStart::default() };
+                begin(&mut writer, group, start).map_err(failed)?
             }
         };
         log.usage.lock().is_open = true;
@@ -176,7 +177,7 @@ impl DiskLog {
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group);
-        let held_replica = held.and_then(|log| log.state.read().mark.replica);
+        let held_replica = held.and_then(|log| log.state.read().start.replica);
         let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
         require(group != GroupId::DEFAULT, refusal)?;
         let refusal = "this group is in use: stop its node before you remove it";
@@ -195,13 +196,13 @@ fn is_same_server(group: GroupId, one: NodeId, other: NodeId) -> bool {
 }
 
 /// Creates a group. It becomes durable with the next flush.
-fn begin(writer: &mut LogWriter, group: GroupId, mark: Mark) -> Result<Arc<GroupLog>, StorageError> {
+fn begin(writer: &mut LogWriter, group: GroupId, start: LogStart) -> Result<Arc<GroupLog>, StorageError> {
     writer.collect_garbage(0)?;
     writer.stage(
-        GroupFrame::new(group, HardState::default(), Change::Install(mark.clone())),
+        GroupFrame::new(group, HardState::default(), Change::Install(start.clone())),
         std::iter::empty(),
     )?;
-    Ok(writer.groups.insert(group, LogState::new(mark)))
+    Ok(writer.groups.insert(group, LogState::new(start)))
 }
 
 /// Removes a replica and all earlier ones. The removal is durable when this function returns.

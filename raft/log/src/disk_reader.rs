@@ -22,7 +22,7 @@ use crate::{
         Entries, Entry, EntryId, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term,
     },
     group::GroupId,
-    util::resource_errors::is_shortage,
+    util::resource_errors::is_exhausted,
 };
 
 /// Reads the durable data of one group in a [`DiskLog`](super::DiskLog). Clones read the same group.
@@ -48,7 +48,7 @@ impl DiskReader {
     /// Returns the snapshot before the current one, if its file can be opened.
     #[doc(hidden)]
     pub fn previous_snapshot(&self) -> Option<Snapshot> {
-        let current = self.group.state.read().mark.snapshot;
+        let current = self.group.state.read().start.snapshot;
         self.open_snapshot(self.group.snapshot_before(current.index)?).ok()
     }
 
@@ -86,7 +86,7 @@ impl DiskReader {
         for range in ranges {
             let before = entries.len();
             let Err(error) = range.read(self.group.id, &mut entries) else { continue };
-            if self.shared.on_damage == OnDamage::Refuse || is_shortage(&error) {
+            if self.shared.on_damage == OnDamage::Refuse || is_exhausted(&error) {
                 return Err(error.into());
             }
             let rest = range.entries.iter().skip(entries.len() - before);
@@ -125,8 +125,8 @@ impl DiskReader {
 impl Storage for DiskReader {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
         let state = self.group.state.read();
-        let membership = state.mark.membership.clone();
-        Ok(RaftState { hard_state: state.hard_state, snapshot_index: state.mark.snapshot.index, membership })
+        let membership = state.start.membership.clone();
+        Ok(RaftState { hard_state: state.hard_state, snapshot_index: state.start.snapshot.index, membership })
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
@@ -152,7 +152,7 @@ impl Storage for DiskReader {
         let snapshot = self.current_snapshot();
         let state = self.group.state.read();
         if state.is_snapshot_damaged() {
-            Err(StorageError::Damaged(state.mark.snapshot.index))
+            Err(StorageError::Damaged(state.start.snapshot.index))
         } else {
             snapshot
         }

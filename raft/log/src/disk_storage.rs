@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use super::{
     disk_reader::DiskReader,
     error::OpenError,
-    format::record::{Change, GroupFrame, Mark},
+    format::record::{Change, GroupFrame, LogStart},
     groups::GroupLog,
     snapshot::DiskSaver,
     writer::{invalid, open_log::OpenLog},
@@ -96,7 +96,7 @@ impl DiskStorage {
         if let Some(snapshot) = &ready.snapshot {
             // Save the snapshot before taking the writer's lock, so that the other groups do not have to wait for it.
             self.save_copy(snapshot)?;
-            change = Change::Install(self.mark(snapshot, base));
+            change = Change::Install(self.start(snapshot, base));
         }
         let mut writer = self.log.writer()?;
         writer.collect_garbage(ready.entries.iter().map(|run| run.bytes() as u64).sum())?;
@@ -106,10 +106,10 @@ impl DiskStorage {
         )
     }
 
-    /// Returns the mark of a log that has this snapshot, and begins after `base`.
-    fn mark(&self, snapshot: &Snapshot, base: EntryId) -> Mark {
-        let replica = self.group.state.read().mark.replica;
-        Mark { snapshot: snapshot.last, base, replica, membership: snapshot.membership.clone() }
+    /// Returns the start of a log that has this snapshot, and begins after `base`.
+    fn start(&self, snapshot: &Snapshot, base: EntryId) -> LogStart {
+        let replica = self.group.state.read().start.replica;
+        LogStart { snapshot: snapshot.last, base, replica, membership: snapshot.membership.clone() }
     }
 
     /// Saves a snapshot to a file, unless this log already has it.
@@ -127,7 +127,7 @@ impl DiskStorage {
     /// snapshot's end.
     fn new_base(&self, snapshot: EntryId, keep: u64) -> Result<EntryId, StorageError> {
         let state = self.group.state.read();
-        if snapshot.index <= state.mark.snapshot.index {
+        if snapshot.index <= state.start.snapshot.index {
             return Err(StorageError::Compacted(snapshot.index));
         }
         if state.term(snapshot.index)? != snapshot.term {
@@ -219,7 +219,7 @@ impl StorageWriter for DiskStorage {
     }
 
     fn on_compaction_needed(&mut self, call: Box<dyn Fn() + Send + Sync>) {
-        self.group.usage.lock().asks_for_snapshot = Some(call);
+        self.group.usage.lock().on_compaction_needed = Some(call);
     }
 
     fn retain_kept_entries(&mut self, max_bytes: u64) {
@@ -228,9 +228,9 @@ impl StorageWriter for DiskStorage {
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
         self.sync()?;
-        let mark = self.mark(&snapshot, self.new_base(snapshot.last, keep)?);
+        let start = self.start(&snapshot, self.new_base(snapshot.last, keep)?);
         self.save_copy(&snapshot)?;
-        self.log.writer()?.write_compaction(&self.group, self.hard_state, mark)
+        self.log.writer()?.write_compaction(&self.group, self.hard_state, start)
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::{NodeId, StorageError},
     group::GroupId,
-    util::resource_errors::{is_damage, is_shortage},
+    util::resource_errors::{is_damage, is_exhausted},
 };
 
 /// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a write.
@@ -105,8 +105,8 @@ impl OpenError {
 
     /// Returns whether the cause is a lack of disk space, file descriptors or memory, so that a later attempt may
     /// succeed.
-    pub(super) fn is_shortage(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if is_shortage(source))
+    pub(super) fn is_exhausted(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if is_exhausted(source))
     }
 
     /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would help. The
@@ -122,7 +122,7 @@ impl OpenError {
     /// Converts the error of a call that has changed nothing in the log. After a shortage, the result is
     /// [`StorageError::Full`], which tells the caller that it may try again.
     pub(super) fn into_retryable(self) -> StorageError {
-        if self.is_shortage() { StorageError::Full(self.into_io()) } else { self.into() }
+        if self.is_exhausted() { StorageError::Full(self.into_io()) } else { self.into() }
     }
 
     /// Converts to an [`io::Error`] with a fitting kind.

@@ -31,7 +31,7 @@ pub(super) struct Usage {
     /// Whether a `DiskStorage` of this group is open.
     pub(super) is_open: bool,
     /// Called to ask for a snapshot, when that would free much disk space.
-    pub(super) asks_for_snapshot: Option<Box<dyn Fn() + Send + Sync>>,
+    pub(super) on_compaction_needed: Option<Box<dyn Fn() + Send + Sync>>,
     /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can stay.
     pub(super) retention_bytes: u64,
 }

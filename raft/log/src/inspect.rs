@@ -13,7 +13,7 @@ use super::{
     format::{entry::Defect, file_names::FileName, record::Frame},
     groups::GroupLog,
     options::OnDamage,
-    recovery::{Listing, Reading, Replay, walk::Write},
+    recovery::{Listing, ReadOptions, Replay, walk::Write},
     snapshot::file::{Owner, SnapshotFile},
     summary::{DamagedEntries, LogSummary},
 };
@@ -174,7 +174,7 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         (sequence, SegmentReport { path, frames: 0, end: 0, condition: SegmentCondition::Open })
     };
     let mut segments: BTreeMap<_, _> = listing.segments.iter().map(report).collect();
-    let mut replay = Replay::read(files, &listing, Reading::READ_ONLY, &mut |segment, write| {
+    let mut replay = Replay::read(files, &listing, ReadOptions::READ_ONLY, &mut |segment, write| {
         segments.entry(segment.sequence()).and_modify(|report| report.add(write));
     })?;
     for (at, findings) in replay.segments.iter().rev().enumerate() {
@@ -214,12 +214,12 @@ impl GroupReport {
         let state = log.state.read();
         Self {
             group: log.id,
-            replica: state.mark.replica,
+            replica: state.start.replica,
             hard_state: state.hard_state,
             first: state.base().index.next(),
             last: state.last_id(),
-            snapshot: state.mark.snapshot(),
-            membership: state.mark.membership.clone(),
+            snapshot: state.start.snapshot(),
+            membership: state.start.membership.clone(),
             damaged: LogSummary::of(&state).damaged,
             is_snapshot_damaged: state.is_snapshot_damaged(),
         }

@@ -141,7 +141,7 @@ pub use self::{
 pub mod internals {
     pub use crate::{
         contents::{GroupContents, LogContents, StoredEntry},
-        disk_log::Room,
+        disk_log::DiskUsage,
         format::codec::checksum,
         inspect::inspect_in,
         offline::OfflineLog,

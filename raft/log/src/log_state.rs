@@ -13,7 +13,7 @@ use super::{
     format::{
         codec::to_usize,
         entry::{Defect, Position, stored_bytes},
-        record::{Change, GroupFrame, Mark},
+        record::{Change, GroupFrame, LogStart},
     },
     segment::Segment,
 };
@@ -26,7 +26,7 @@ pub(super) type Defects = BTreeMap<u64, Defect>;
 #[derive(Default)]
 pub(super) struct LogState {
     pub(super) hard_state: HardState,
-    pub(super) mark: Mark,
+    pub(super) start: LogStart,
     /// The entry before the first one in the log.
     base: EntryId,
     /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's frames,
@@ -37,7 +37,7 @@ pub(super) struct LogState {
     /// The first entry of each term.
     terms: VecDeque<EntryId>,
     /// The entries, in order.
-    parts: VecDeque<Part>,
+    extents: VecDeque<Extent>,
     /// The entries that cannot be read.
     pub(super) damaged: BTreeMap<LogIndex, Defect>,
     /// The last entry of a snapshot that cannot be read.
@@ -45,13 +45,13 @@ pub(super) struct LogState {
 }
 
 /// Consecutive entries in one segment, of which there is at least one.
-struct Part {
+struct Extent {
     segment: Arc<Segment>,
     first: LogIndex,
     positions: Vec<Position>,
 }
 
-impl Part {
+impl Extent {
     /// Returns the index after the last entry.
     fn end(&self) -> u64 {
         self.first.0 + self.positions.len() as u64
@@ -60,8 +60,8 @@ impl Part {
 
 impl LogState {
     /// Returns the state of a log without entries.
-    pub(super) fn new(mark: Mark) -> Self {
-        Self { base: mark.base, mark, is_base_known: true, ..Self::default() }
+    pub(super) fn new(start: LogStart) -> Self {
+        Self { base: start.base, start, is_base_known: true, ..Self::default() }
     }
 
     /// Applies a frame of this group, whose entries begin at `offset` in `segment`.
@@ -77,13 +77,13 @@ impl LogState {
     ) -> Result<(), String> {
         let mut replaced = None;
         match &frame.change {
-            Change::Install(mark) => {
-                let new = Self { damaged_snapshot: self.damaged_snapshot, ..Self::new(mark.clone()) };
+            Change::Install(start) => {
+                let new = Self { damaged_snapshot: self.damaged_snapshot, ..Self::new(start.clone()) };
                 replaced = Some(mem::replace(self, new));
             }
-            Change::Compact(mark) => {
-                self.compact(mark.base)?;
-                self.mark = mark.clone();
+            Change::Compact(start) => {
+                self.compact(start.base)?;
+                self.start = start.clone();
             }
             Change::Truncate(first) if self.is_base_known => self.truncate(*first),
             Change::Append | Change::Truncate(_) => {}
@@ -102,8 +102,8 @@ impl LogState {
             }?;
         }
         self.hard_state = frame.hard_state;
-        if frame.mark().is_some() {
-            let needed = self.parts.iter().map(|part| part.segment.sequence());
+        if frame.start().is_some() {
+            let needed = self.extents.iter().map(|extent| extent.segment.sequence());
             self.first_segment = Some(needed.fold(segment.sequence(), u64::min));
         }
         Ok(())
@@ -135,9 +135,9 @@ impl LogState {
         if self.terms.back().is_none_or(|run| run.term != id.term) {
             self.terms.push_back(id);
         }
-        match self.parts.back_mut() {
-            Some(part) if Arc::ptr_eq(&part.segment, segment) => part.positions.push(position),
-            _ => self.parts.push_back(Part {
+        match self.extents.back_mut() {
+            Some(extent) if Arc::ptr_eq(&extent.segment, segment) => extent.positions.push(position),
+            _ => self.extents.push_back(Extent {
                 segment: Arc::clone(segment),
                 first: id.index,
                 positions: vec![position],
@@ -153,8 +153,8 @@ impl LogState {
     /// in segments that have been deleted.
     fn begin_before(&mut self, first: LogIndex) {
         let index = first.previous();
-        let is_marked = self.mark.base.index == index;
-        self.base = if is_marked { self.mark.base } else { EntryId { index, term: Term::ZERO } };
+        let is_at_start = self.start.base.index == index;
+        self.base = if is_at_start { self.start.base } else { EntryId { index, term: Term::ZERO } };
         self.is_base_known = true;
     }
 
@@ -165,13 +165,13 @@ impl LogState {
             // replaced there.
             self.base = EntryId { index: first.previous(), term: Term::ZERO };
         }
-        while let Some(part) = self.parts.back_mut().filter(|part| part.end() > first.0) {
-            let kept = first.0.saturating_sub(part.first.0);
+        while let Some(extent) = self.extents.back_mut().filter(|extent| extent.end() > first.0) {
+            let kept = first.0.saturating_sub(extent.first.0);
             if kept > 0 {
-                part.positions.truncate(to_usize(kept));
+                extent.positions.truncate(to_usize(kept));
                 break;
             }
-            self.parts.pop_back();
+            self.extents.pop_back();
         }
         while self.terms.back().is_some_and(|run| run.index >= first) {
             self.terms.pop_back();
@@ -189,8 +189,8 @@ impl LogState {
             return Err(format!("the log should begin after {base}, but ends at {}", self.last_id()));
         }
         self.base = base;
-        while self.parts.front().is_some_and(|part| part.end() <= base.index.next().0) {
-            self.parts.pop_front();
+        while self.extents.front().is_some_and(|extent| extent.end() <= base.index.next().0) {
+            self.extents.pop_front();
         }
         while self.terms.get(1).is_some_and(|run| run.index <= base.index) {
             self.terms.pop_front();
@@ -199,13 +199,13 @@ impl LogState {
         Ok(())
     }
 
-    /// Returns whether the log begins where the last mark says. Must be called after all frames were replayed.
-    pub(super) fn is_whole(&mut self) -> bool {
+    /// Returns whether the log begins where the last [`LogStart`] says. Must be called after all frames were replayed.
+    pub(super) fn is_complete(&mut self) -> bool {
         if !self.is_base_known {
-            // There are no entries after the mark, and none were kept before it.
-            (self.base, self.is_base_known) = (self.mark.base, true);
+            // There are no entries after the snapshot, and none were kept before it.
+            (self.base, self.is_base_known) = (self.start.base, true);
         }
-        self.first_segment.is_some() && self.base == self.mark.base
+        self.first_segment.is_some() && self.base == self.start.base
     }
 
     /// The entry before the first one in the log.
@@ -220,8 +220,8 @@ impl LogState {
 
     /// Returns the id of the last entry.
     pub(super) fn last_id(&self) -> EntryId {
-        match (self.parts.back(), self.terms.back()) {
-            (Some(part), Some(run)) => EntryId { index: LogIndex(part.end()).previous(), term: run.term },
+        match (self.extents.back(), self.terms.back()) {
+            (Some(extent), Some(run)) => EntryId { index: LogIndex(extent.end()).previous(), term: run.term },
             _ => self.base,
         }
     }
@@ -248,10 +248,10 @@ impl LogState {
 
     /// Returns the positions of the entry at `index`, and of some that follow it in the same segment.
     pub(super) fn positions(&self, index: LogIndex) -> Option<(&Arc<Segment>, &[Position])> {
-        let part = self.parts.iter().rev().find(|part| part.first <= index && self.base.index < index)?;
-        let from = usize::try_from(index.0 - part.first.0).ok()?;
-        let positions = part.positions.get(from..).filter(|positions| !positions.is_empty())?;
-        Some((&part.segment, positions))
+        let extent = self.extents.iter().rev().find(|it| it.first <= index && self.base.index < index)?;
+        let from = usize::try_from(index.0 - extent.first.0).ok()?;
+        let positions = extent.positions.get(from..).filter(|positions| !positions.is_empty())?;
+        Some((&extent.segment, positions))
     }
 
     /// Returns where the entry at `index` is, even if it cannot be read there.
@@ -261,12 +261,12 @@ impl LogState {
 
     /// Returns the size of the entries after `index`, in bytes.
     pub(super) fn bytes_after(&self, index: LogIndex) -> u64 {
-        let of_part = |part: &Part| {
-            let others = index.next().0.saturating_sub(part.first.0);
-            let held = part.positions.iter().skip(usize::try_from(others).unwrap_or(usize::MAX));
+        let of_extent = |extent: &Extent| {
+            let others = index.next().0.saturating_sub(extent.first.0);
+            let held = extent.positions.iter().skip(usize::try_from(others).unwrap_or(usize::MAX));
             held.map(|position| stored_bytes(position.payload)).sum::<u64>()
         };
-        self.parts.iter().map(of_part).sum()
+        self.extents.iter().map(of_extent).sum()
     }
 
     /// The oldest segment that the group needs.
@@ -280,7 +280,7 @@ impl LogState {
     }
 
     pub(super) fn is_snapshot_damaged(&self) -> bool {
-        self.damaged_snapshot == Some(self.mark.snapshot)
+        self.damaged_snapshot == Some(self.start.snapshot)
     }
 
     /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied meanwhile. Returns

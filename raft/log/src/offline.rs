@@ -8,7 +8,7 @@ use super::{
     groups::{GroupLog, Groups},
     log_state::LogState,
     options::OnDamage,
-    recovery::{Listing, Reading, Replay, check_group},
+    recovery::{Listing, ReadOptions, Replay, check_group},
     shared::Shared,
     snapshot::file::{Owner, SnapshotFile},
 };
@@ -53,8 +53,8 @@ impl OfflineLog {
         expected: Option<u64>,
     ) -> Result<Self, OpenError> {
         let listing = Listing::read(&*files, directory)?;
-        let mut replay =
-            Replay::read(&*files, &listing, Reading { expected, ..Reading::READ_ONLY }, &mut |_, _| {})?;
+        let options = ReadOptions { expected, ..ReadOptions::READ_ONLY };
+        let mut replay = Replay::read(&*files, &listing, options, &mut |_, _| {})?;
         let is_end_known = replay.end().is_some();
         let (log, damage) = match (replay.log, replay.take_gap(directory)) {
             (None, Some(damage)) => return Err(damage),

@@ -21,7 +21,7 @@ use super::{
     },
     groups::Groups,
     options::{DiskOptions, OnDamage},
-    recovery::{FIRST_SEQUENCE, Listing, Reading, Replay, walk::Findings},
+    recovery::{FIRST_SEQUENCE, Listing, ReadOptions, Replay, walk::Findings},
     segment::{Header, SpareFile, remove_if_there},
     shared::Shared,
     writer::{
@@ -117,8 +117,8 @@ fn recover(
     conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
     let (files, directory) = (&*options.file_system, &*listing.directory);
-    let reading = Reading { mode: OpenMode::ReadWrite, on_damage, expected: None };
-    let mut replay = Replay::read(files, listing, reading, &mut |_, _| {})?;
+    let read_options = ReadOptions { mode: OpenMode::ReadWrite, on_damage, expected: None };
+    let mut replay = Replay::read(files, listing, read_options, &mut |_, _| {})?;
     let log = replay.check(files, directory, on_damage)?;
     let (last, end) =
         replay.end().ok_or_else(|| Damage::new(directory, 0, "the end of the log is missing"))?;
@@ -235,7 +235,7 @@ fn remove_leftovers(
     }
     for &(group, last) in &listing.snapshots {
         let log = groups.get(group);
-        let current = log.map(|log| log.state.read().mark.snapshot).unwrap_or_default();
+        let current = log.map(|log| log.state.read().start.snapshot).unwrap_or_default();
         match log {
             Some(log) if last.index < current.index || last == current => log.add_snapshot(last),
             // This snapshot was saved but never became the current one, or its group was removed.

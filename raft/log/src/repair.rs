@@ -1,4 +1,4 @@
-//! The operations with which a server [repairs](crate::repair) its log. Each one is durable when it returns.
+//! The operations with which a server repairs its log. Each one is durable when it returns.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use super::{
     error::OpenError,
     format::{
         entry::Position,
-        record::{Change, GroupFrame, Mark},
+        record::{Change, GroupFrame, LogStart},
     },
     groups::GroupLog,
     options::OnDamage,
@@ -22,11 +22,11 @@ use super::{
     segment::Segment,
     snapshot,
     summary::LogSummary,
-    writer::{open_log::Writing, require},
+    writer::{open_log::WriterGuard, require},
 };
 use crate::{
     consensus::{
-        Entry, EntryId, HardState, LogIndex, Membership, SnapshotWriter, Storage as _, StorageError,
+        Entry, EntryId, HardState, LogIndex, Membership, Storage as _, StorageError, WriteSnapshotFn,
     },
     group::GroupId,
 };
@@ -184,7 +184,7 @@ impl DiskLog {
                     .group_frames(write.entries)
                     .filter(|(frame, _)| frame.group == group.group.id)
                 {
-                    if let Change::Install(Mark { base, .. }) = frame.change
+                    if let Change::Install(LogStart { base, .. }) = frame.change
                         && places.get(&base.index).is_none_or(|(_, id, _)| *id != base)
                     {
                         places.clear();
@@ -255,13 +255,13 @@ impl DiskLog {
     pub fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
-        let (hard_state, mark) = {
+        let (hard_state, start) = {
             let state = log.state.read();
             let base = EntryId { index: last, term: state.term(last)? };
-            (state.hard_state, Mark { base, ..state.mark.clone() })
+            (state.hard_state, LogStart { base, ..state.start.clone() })
         };
-        require(last <= mark.snapshot.index, "the snapshot does not contain these entries")?;
-        writer.write_compaction(log, hard_state, mark)
+        require(last <= start.snapshot.index, "the snapshot does not contain these entries")?;
+        writer.write_compaction(log, hard_state, start)
     }
 
     /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
@@ -272,7 +272,7 @@ impl DiskLog {
         group: &DiskReader,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
         mut entries: Vec<Entry>,
     ) -> Result<(), StorageError> {
         let log = &group.group;
@@ -301,7 +301,7 @@ impl DiskLog {
         let (before, replica, old, is_contained) = {
             let state = log.state.read();
             let is_contained = state.term(last.index).is_ok_and(|term| term == last.term);
-            (state.hard_state, state.mark.replica, state.mark.snapshot, is_contained)
+            (state.hard_state, state.start.replica, state.start.snapshot, is_contained)
         };
         require(
             !log.is_open() && (is_contained || last.index > before.commit || last.index < base.index),
@@ -310,11 +310,11 @@ impl DiskLog {
         let (term, vote) =
             if last.term > before.term { (last.term, None) } else { (before.term, before.vote) };
         let hard_state = HardState { term, vote, commit: before.commit.max(last.index), ..before };
-        let mark = Mark { snapshot: last, base: last, replica, membership };
+        let start = LogStart { snapshot: last, base: last, replica, membership };
         if is_contained {
-            writer.write_compaction(log, hard_state, mark)?;
+            writer.write_compaction(log, hard_state, start)?;
         } else {
-            let frame = GroupFrame::new(log.id, hard_state, Change::Install(mark));
+            let frame = GroupFrame::new(log.id, hard_state, Change::Install(start));
             writer.write_alone(|writer| writer.stage(frame, entries.iter()))?;
         }
         self.forget_damaged_snapshot(log, old);
@@ -324,7 +324,7 @@ impl DiskLog {
     /// Records that the snapshot up to `old` was replaced.
     fn forget_damaged_snapshot(&self, log: &GroupLog, old: EntryId) {
         log.state.write().damaged_snapshot = None;
-        if old.index > log.state.read().mark.snapshot.index {
+        if old.index > log.state.read().start.snapshot.index {
             // The node may make a snapshot at that entry again, and must not find the damaged file.
             log.remove_snapshot(old);
             snapshot::remove(&self.open.shared, log.id, &[old]);
@@ -332,7 +332,7 @@ impl DiskLog {
     }
 
     /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest one.
-    fn writer_of(&self, log: &Arc<GroupLog>) -> Result<Writing<'_>, StorageError> {
+    fn writer_of(&self, log: &Arc<GroupLog>) -> Result<WriterGuard<'_>, StorageError> {
         let mut writer = self.open.writer()?;
         writer.flush()?;
         require(

@@ -93,7 +93,7 @@ impl Shared {
     /// Handles the error of a write. After a shortage, the same bytes can be written again, so the log remains usable.
     /// After any other error, the log has failed.
     pub(super) fn postpone_or_fail(&self, error: OpenError) -> StorageError {
-        if error.is_shortage() { error.into_retryable() } else { self.fail(error).into() }
+        if error.is_exhausted() { error.into_retryable() } else { self.fail(error).into() }
     }
 
     /// Flushes the log's directory. If that fails, the log has failed, because a later flush could report success

@@ -59,13 +59,13 @@ impl LogSummary {
             }
         }
         Self {
-            replica: state.mark.replica.map(|replica| replica.0),
+            replica: state.start.replica.map(|replica| replica.0),
             commit: state.hard_state.commit.0,
             has_lost_entries: state.hard_state.has_lost_entries,
             base: base.index.0,
             last: state.last_id().index.0,
             terms: terms.map(|id| (id.index.0, id.term.0)).collect(),
-            snapshot: state.mark.snapshot.index.0,
+            snapshot: state.start.snapshot.index.0,
             is_snapshot_damaged: state.is_snapshot_damaged(),
             damaged,
         }

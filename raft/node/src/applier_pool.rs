@@ -59,7 +59,7 @@ struct Pool {
     name: String,
     running_max: usize,
     state: Mutex<State>,
-    called: Condvar,
+    has_work: Condvar,
 }
 
 #[derive(Default)]
@@ -71,7 +71,7 @@ struct State {
     /// The number of idle threads that look at the waiting tasks again after [`SLOW`].
     polling: usize,
     /// Whether an idle thread was woken or started, and has not looked at the waiting tasks yet.
-    is_called: bool,
+    is_waking: bool,
     is_closed: bool,
 }
 
@@ -123,7 +123,7 @@ impl ApplierPool {
     /// Starts the first thread, which stays until the end. So no task depends on a thread that cannot be started.
     pub(crate) fn start(name: String) -> io::Result<Self> {
         let running_max = thread::available_parallelism().map_or(0, usize::from).max(RUNNING_MIN);
-        let pool = Arc::new(Pool { name, running_max, state: Mutex::default(), called: Condvar::new() });
+        let pool = Arc::new(Pool { name, running_max, state: Mutex::default(), has_work: Condvar::new() });
         pool.spawn(&mut pool.state.lock())?;
         Ok(Self(pool))
     }
@@ -132,7 +132,7 @@ impl ApplierPool {
         if !tasks.is_empty() {
             let mut state = self.0.state.lock();
             state.waiting.extend(tasks);
-            self.0.call_thread(&mut state);
+            self.0.wake_thread(&mut state);
         }
     }
 }
@@ -140,7 +140,7 @@ impl ApplierPool {
 impl Drop for ApplierPool {
     fn drop(&mut self) {
         self.0.state.lock().is_closed = true;
-        self.0.called.notify_all();
+        self.0.has_work.notify_all();
     }
 }
 
@@ -152,16 +152,16 @@ impl Pool {
     }
 
     /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out to be slow.
-    fn call_thread(self: &Arc<Self>, state: &mut State) {
-        if state.waiting.is_empty() || state.is_called || (state.polling > 0 && !self.has_room(state)) {
+    fn wake_thread(self: &Arc<Self>, state: &mut State) {
+        if state.waiting.is_empty() || state.is_waking || (state.polling > 0 && !self.has_room(state)) {
             return;
         }
         if state.threads > state.running.len() {
-            state.is_called = true;
-            self.called.notify_one();
+            state.is_waking = true;
+            self.has_work.notify_one();
         } else if state.threads < THREADS_MAX {
             // If no thread can be started, the tasks wait for the running ones.
-            state.is_called = self.spawn(state).is_ok();
+            state.is_waking = self.spawn(state).is_ok();
         }
     }
 
@@ -175,13 +175,13 @@ impl Pool {
     fn work(self: &Arc<Self>) {
         let (mut state, mut has_timed_out) = (self.state.lock(), false);
         loop {
-            state.is_called = false;
+            state.is_waking = false;
             while self.has_room(&state)
                 && let Some(task) = state.waiting.pop_front()
             {
                 let begin = (!task.was_slow.load(Ordering::Relaxed)).then(Instant::now);
                 state.running.push(begin);
-                self.call_thread(&mut state);
+                self.wake_thread(&mut state);
                 let unfinished = unlocked(&mut state, || {
                     THREAD_ROLE.set(task.node.activity.role());
                     task.run().then_some(task)
@@ -194,14 +194,14 @@ impl Pool {
             let is_spare = state.threads > 1;
             if !state.waiting.is_empty() {
                 state.polling += 1;
-                self.called.wait_for(&mut state, SLOW);
+                self.has_work.wait_for(&mut state, SLOW);
                 state.polling -= 1;
             } else if state.is_closed || (has_timed_out && is_spare) {
                 state.threads -= 1;
                 return;
             } else {
                 has_timed_out =
-                    self.called.wait_for(&mut state, if is_spare { KEEP_ALIVE } else { Duration::MAX });
+                    self.has_work.wait_for(&mut state, if is_spare { KEEP_ALIVE } else { Duration::MAX });
             }
         }
     }

@@ -29,19 +29,21 @@ impl CommitNotices {
     /// another message to the same follower carries the same or a later commit index.
     pub(crate) fn filter(&mut self, messages: &mut Vec<Envelope>, now: Duration) {
         for envelope in &*messages {
-            self.held
-                .retain(|notice| !commit_of(notice).is_some_and(|commit| tells(envelope, notice.to, commit)));
+            self.held.retain(|notice| {
+                !commit_of(notice).is_some_and(|commit| announces(envelope, notice.to, commit))
+            });
         }
         let is_notice = |envelope: &mut Envelope| matches!(envelope.message, Message::CommitNotice { .. });
         self.held.extend(messages.extract_if(.., is_notice));
         for (node, least) in &self.awaited {
-            messages.extend(self.held.extract_if(.., |notice| tells(notice, *node, *least)));
+            messages.extend(self.held.extract_if(.., |notice| announces(notice, *node, *least)));
         }
         if self.due.is_some_and(|due| now >= due) {
             messages.append(&mut self.held);
         }
         self.due = (!self.held.is_empty()).then(|| self.due.unwrap_or(now + DELAY));
-        self.awaited.retain(|(node, least)| !messages.iter().any(|envelope| tells(envelope, *node, *least)));
+        self.awaited
+            .retain(|(node, least)| !messages.iter().any(|envelope| announces(envelope, *node, *least)));
     }
 
     /// Looks at a message that has arrived while the log is committed up to `commit`. If a follower has passed on a command
@@ -66,12 +68,12 @@ impl CommitNotices {
 }
 
 /// Returns whether `node` learns from this message that the log is committed up to `least`, or further.
-fn tells(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
+fn announces(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
     envelope.to == node && commit_of(envelope).is_some_and(|commit| commit >= least)
 }
 
-/// Returns the commit index that the receiver learns from this message, if there is one. The leader never sends a
-/// commit index beyond the entries that the receiver has when it has processed the message.
+/// Returns the commit index in this message, if there is one. In an append it may be beyond the last entry, and the follower
+/// then commits only up to that entry. This still covers an earlier notice, which is never beyond the acknowledged entries.
 fn commit_of(envelope: &Envelope) -> Option<LogIndex> {
     let (Message::AppendRequest { commit, .. }
     | Message::Heartbeat { commit, .. }

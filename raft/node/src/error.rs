@@ -30,26 +30,26 @@ pub enum StartError {
     /// The state machine stores its state itself, and the log was compacted because the state contained its entries.
     /// But now the state is missing, or is an older copy.
     #[error(
-        "the state machine has lost data: it contains the log up to index {contains}, but the log begins only after \
+        "the state machine has lost data: it contains the log up to index {applied}, but the log begins only after \
          index {log}. Restore the latest data of the state machine. Or reset this node, so that it gets its data from \
          the others (for a server: move its directory aside, and start it with `join` and `take_over`)"
     )]
     StateLost {
         /// The index of the last entry that the state contains.
-        contains: LogIndex,
+        applied: LogIndex,
         /// The index of the last entry that the state contained when the log was compacted.
         log: LogIndex,
     },
     /// The state machine stores its state itself, and this state does not belong to this log.
     #[error(
-        "the data of the state machine do not belong to this log: they contain it up to index {contains}, and the log, \
+        "the data of the state machine do not belong to this log: they contain it up to index {applied}, and the log, \
          which ends at {log}, does not have that entry. One of them is an older copy, or belongs to another node. \
          Restore both from the same moment. Or reset this node, so that it gets its data from the others (for a \
          server: move its directory aside, and start it with `join` and `take_over`)"
     )]
     StateOfAnotherLog {
         /// The index of the last entry that the state contains.
-        contains: LogIndex,
+        applied: LogIndex,
         /// The index of the last entry in the log.
         log: LogIndex,
     },
@@ -146,14 +146,14 @@ pub enum StopReason {
     #[error("stopped: {part} panicked: {message}")]
     Panicked {
         /// The part that panicked.
-        part: Part,
+        part: Component,
         /// The message of the panic.
         message: Arc<str>,
     },
     /// The node was stopped, but a part of it did not finish within 10 seconds. The thread of that part was left
     /// behind, together with the storage or the state machine that it uses.
     #[error("stopped, but {0} hangs: end this process before you start the node again")]
-    Hung(Part),
+    Hung(Component),
 }
 
 quorate_consensus::debug_as_display!(StopReason);
@@ -161,7 +161,7 @@ quorate_consensus::debug_as_display!(StopReason);
 /// A part of a node, named in errors to show where the failure was.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Part {
+pub enum Component {
     /// The library itself. This is a bug: please report it.
     Core,
     /// The [`StateMachine`](crate::StateMachine).
@@ -178,7 +178,7 @@ pub enum Part {
 
 impl StopReason {
     #[doc(hidden)]
-    pub fn panicked(part: Part, payload: &(dyn Any + Send)) -> Self {
+    pub fn panicked(part: Component, payload: &(dyn Any + Send)) -> Self {
         Self::Panicked { part, message: panic_message(payload).into() }
     }
 }
@@ -192,7 +192,7 @@ impl From<ReadyError> for StopReason {
                 StorageError::Io(io::Error::other(error)).into()
             }
             ReadyError::Usage(error) => {
-                Self::Panicked { part: Part::Core, message: error.to_string().into() }
+                Self::Panicked { part: Component::Core, message: error.to_string().into() }
             }
         }
     }
@@ -232,7 +232,7 @@ impl From<RestoreError> for StopReason {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for Component {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Core => "the library itself",

@@ -17,14 +17,14 @@ use super::{
     clock::{Clock as _, SystemClock, Ticker},
     commit_notices::CommitNotices,
     driver::{Driver, memory_budget::MemoryBudget},
-    error::{Part, StartError},
+    error::{Component, StartError},
     event::{Control, Event, LoopSender, NodeKey},
     main_loop::MainLoop,
     node::{Node, Threads},
     node_metrics::NodeMetrics,
     options::Options,
     quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
-    running_node::{RunningNode, SnapshotThreads, Writing},
+    running_node::{RunningNode, SnapshotThreads, WriteMode},
     shared::Shared,
     thread_role::{THREAD_ROLE, ThreadRole},
     validate::check_settings,
@@ -64,7 +64,7 @@ use crate::{
 ///
 /// ```
 /// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
-/// # use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, SnapshotWriter}};
+/// # use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, WriteSnapshotFn}};
 /// # struct Counter;
 /// # impl StateMachine for Counter {
 /// #     type Response = ();
@@ -72,7 +72,7 @@ use crate::{
 /// #     type Answer = ();
 /// #     fn apply(&mut self, _: LogIndex, _: &bytes::Bytes) {}
 /// #     fn query(&self, (): ()) {}
-/// #     fn snapshot(&self) -> SnapshotWriter { Box::new(|_| Ok(())) }
+/// #     fn snapshot(&self) -> WriteSnapshotFn { Box::new(|_| Ok(())) }
 /// #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
 /// # }
 ///
@@ -227,8 +227,11 @@ impl Host {
         let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
         let [in_loop, applying, writing, snapshotting] = [(); 4].map(|()| LatchGuard::new());
         let applier = ApplyTask::new(applier, Arc::clone(&shared), applying.0);
-        let parts =
-            [(Part::StateMachine, applying.1), (Part::Storage, writing.1), (Part::Snapshot, snapshotting.1)];
+        let parts = [
+            (Component::StateMachine, applying.1),
+            (Component::Storage, writing.1),
+            (Component::Snapshot, snapshotting.1),
+        ];
         let options = &driver.context.options;
         let timeouts =
             (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
@@ -240,7 +243,7 @@ impl Host {
         to_loop.send(Event::Start(Box::new(RunningNode {
             shared: Arc::clone(&shared),
             transport: Box::new(transport),
-            writer: self.writing(storage, &to_loop, writing.0),
+            writer: self.write_mode(storage, &to_loop, writing.0),
             applier,
             snapshots: SnapshotThreads {
                 pool: Arc::clone(&inner.snapshots),
@@ -265,18 +268,18 @@ impl Host {
         LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
     }
 
-    fn writing(
+    fn write_mode(
         &self,
         mut storage: impl StorageWriter + 'static,
         to_loop: &LoopSender,
         alive: LatchGuard,
-    ) -> Writing {
+    ) -> WriteMode {
         let sender = to_loop.clone();
         storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
         if storage.waits_for_device() {
-            Writing::OnThread(self.inner.writer.task(Box::new(Writer::new(storage)), to_loop.clone(), alive))
+            WriteMode::Thread(self.inner.writer.task(Box::new(Writer::new(storage)), to_loop.clone(), alive))
         } else {
-            Writing::InLine(Box::new(Writer::new(storage)))
+            WriteMode::Inline(Box::new(Writer::new(storage)))
         }
     }
 }

@@ -83,7 +83,7 @@ pub use quorate_env::{
 
 pub use self::{
     driver::snapshots::Export,
-    error::{Part, StartError, StopReason},
+    error::{Component, StartError, StopReason},
     handle::{Handle, status_changes::StatusChanges},
     host::Host,
     node::Node,

@@ -31,7 +31,7 @@ use super::{
     applier_pool::ApplierPool,
     clock::Clock,
     driver::{Driver, proposals::Proposal},
-    error::{Part, StopReason},
+    error::{Component, StopReason},
     event::{Event, NodeKey, PeerEvent, Request},
     node_metrics::NodeMetrics,
     running_node::{RunningNode, Tasks},
@@ -95,8 +95,8 @@ impl<C: Clock> MainLoop<C> {
                 Ok(())
             });
         }
-        // Read the clock only now. A lease must still be valid after a query has arrived. And a node that was suspended
-        // hears from its leader before its next tick.
+        // Read the clock only after the events. A lease must be checked at a time after its query has arrived. And a node that
+        // was suspended must handle the waiting messages of its leader before its next tick.
         let now = self.clock.now();
         self.touched.extend(self.timers.iter().take_while(|(due, _)| *due <= now).map(|(_, key)| *key));
         let touched: Vec<_> = self.touched.iter().copied().collect();
@@ -156,7 +156,8 @@ impl<C: Clock> MainLoop<C> {
         let Some(node) = self.nodes.get_mut(&key) else { return };
         self.touched.insert(key);
         let result = catch_unwind(AssertUnwindSafe(|| work(node, &mut self.tasks, &self.clock)));
-        if let Err(reason) = result.unwrap_or_else(|payload| Err(StopReason::panicked(Part::Core, &*payload)))
+        if let Err(reason) =
+            result.unwrap_or_else(|payload| Err(StopReason::panicked(Component::Core, &*payload)))
             && let Some(mut node) = self.nodes.remove(&key)
         {
             self.timers.remove(&(node.timer.unwrap_or_default(), key));
@@ -209,20 +210,20 @@ impl RunningNode {
         }
         driver.propose();
         driver.reads.ask(&mut driver.raw);
-        let has_news = driver.handle_ready()?;
+        let has_changed = driver.handle_ready()?;
 
         if let Some(report) = self.writer.write(&mut driver.writes.jobs, tasks, &self.shared.metrics)? {
             driver.on_written(report);
         }
         self.notices.filter(&mut driver.outbox, now);
         self.send()?;
-        let has_turned = self.update_quiescence(is_tick, now);
+        let has_toggled = self.update_quiescence(is_tick, now);
         let driver = &mut self.driver;
         if self.applier.queue.push(&mut driver.dispatch.jobs) {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         self.begin_snapshot_task();
-        if is_tick || has_news || has_turned {
+        if is_tick || has_changed || has_toggled {
             self.shared
                 .publish(NodeStatus { is_quiesced: self.quiescence.is_quiesced(), ..self.driver.status() });
         }
@@ -282,12 +283,12 @@ impl Driver {
     /// Turns the next `Ready` into messages and jobs, and then creates the jobs that had to wait for those. Returns whether
     /// the leader, the membership or the leadership guard has changed.
     pub(super) fn handle_ready(&mut self) -> Result<bool, StopReason> {
-        let has_news = self.raw.has_ready() && self.take_ready()?;
+        let has_changed = self.raw.has_ready() && self.take_ready()?;
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
         self.proposals.check_pause(&self.raw, self.context.now());
-        Ok(has_news)
+        Ok(has_changed)
     }
 
     fn take_ready(&mut self) -> Result<bool, StopReason> {
@@ -299,7 +300,7 @@ impl Driver {
         self.outbox.append(&mut ready.messages);
 
         // 2. What has become of the leadership, and of the requests that are in progress.
-        let mut has_news = ready.leadership.is_some() || !ready.conf_changes.is_empty();
+        let mut has_changed = ready.leadership.is_some() || !ready.conf_changes.is_empty();
         if let Some(leadership) = ready.leadership {
             self.on_leadership(leadership);
         }
@@ -308,7 +309,7 @@ impl Driver {
         ready.forwards.drain(..).for_each(|forward| self.proposals.pending.on_forward(forward, leader, now));
         ready.transfers.drain(..).for_each(|transfer| self.transfers.on_end(transfer, leader));
         for read in ready.reads.drain(..) {
-            has_news |= self.guards.on_read(read, self.dispatch.applied, self.raw.hard_state().commit);
+            has_changed |= self.guards.on_read(read, self.dispatch.applied, self.raw.hard_state().commit);
             self.reads.on_read(read);
         }
 
@@ -332,7 +333,7 @@ impl Driver {
         self.writes.write(ready);
         // A `Ready` that has nothing to wait for is done at once.
         self.on_persisted(0);
-        Ok(has_news)
+        Ok(has_changed)
     }
 
     /// Processes a report of the writer.

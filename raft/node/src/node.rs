@@ -6,7 +6,7 @@ use slog::Logger;
 
 use super::{
     applier_pool::ApplyTask,
-    error::{Part, StartError, StopReason},
+    error::{Component, StartError, StopReason},
     event::{Control, Event},
     handle::Handle,
     host::Host,
@@ -19,7 +19,7 @@ use crate::{
     logging,
     state_machine::StateMachine,
     transport::Transport,
-    util::latch::Ended,
+    util::latch::Latch,
 };
 
 /// A running node: a [`RawNode`](crate::consensus::RawNode) with its storage, its transport and its state machine. Dropping it
@@ -45,8 +45,8 @@ pub struct Node<S> {
 
 /// Lets the owner of a node wait until no thread works for it any more.
 pub(super) struct Threads {
-    pub(super) main_loop: Ended,
-    pub(super) others: [(Part, Ended); 3],
+    pub(super) main_loop: Latch,
+    pub(super) others: [(Component, Latch); 3],
     pub(super) applier: Arc<ApplyTask>,
     /// The maximum time for the transfer of leadership, and the one for which a thread may hang.
     pub(super) timeouts: (Duration, Duration),
@@ -54,7 +54,7 @@ pub(super) struct Threads {
 
 impl Threads {
     /// Waits for the end. Returns the first part that hangs, if one does. The clients of the applier are then told that the node has stopped.
-    fn join(self) -> Option<Part> {
+    fn join(self) -> Option<Component> {
         let (transfer, timeout) = self.timeouts;
         let hung = if self.main_loop.wait(transfer.saturating_add(timeout)) {
             let begin = Instant::now();
@@ -63,7 +63,7 @@ impl Threads {
                 .find(|(_, ended)| !ended.wait(timeout.saturating_sub(begin.elapsed())))
                 .map(|(part, _)| *part)
         } else {
-            Some(Part::Loop)
+            Some(Component::Loop)
         };
         self.applier.give_up();
         hung
@@ -132,7 +132,7 @@ impl<S> Node<S> {
     }
 
     /// Sends the event that stops the node, and waits for the end. Returns a part that hangs.
-    fn join(&mut self, stop: Event) -> Option<Part> {
+    fn join(&mut self, stop: Event) -> Option<Component> {
         let (threads, shared) = (self.threads.take()?, &self.handle.shared);
         shared.to_loop.send(stop);
         // If this is called in a client's callback, the thread would wait for itself.

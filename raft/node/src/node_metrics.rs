@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Outcome;
-use crate::metrics::{Durations, Histogram, Page};
+use crate::metrics::{Durations, Encoder, Histogram};
 
 /// All measurements of the nodes of a host. Several threads update them at the same time, with atomic operations only.
 pub(crate) struct NodeMetrics {
@@ -73,30 +73,30 @@ impl NodeMetrics {
         Totals { commands: command_times.count(), queries: self.queries.applied.count(), command_times }
     }
 
-    pub(super) fn describe(&self, page: &mut Page<'_>) {
+    pub(super) fn collect(&self, out: &mut Encoder<'_>) {
         let help = "The time from a client's request until it got the response to its command";
-        page.histogram("quorate_command_seconds", help, &self.commands.applied);
+        out.histogram("quorate_command_seconds", help, &self.commands.applied);
         let help =
             "Commands by outcome: refused ones had no effect, unknown ones may have been applied or not";
-        page.counters("quorate_commands", help, "outcome", self.commands.outcomes("applied"));
+        out.counters("quorate_commands", help, "outcome", self.commands.outcomes("applied"));
         let help = "The time from a client's request until its query was answered";
-        page.histogram("quorate_query_seconds", help, &self.queries.applied);
+        out.histogram("quorate_query_seconds", help, &self.queries.applied);
         let help = "Queries by outcome";
-        page.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
+        out.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
         let help = "Log lines that this process has dropped, because they could not be written";
-        page.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
+        out.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
         let help =
             "The duration of one iteration of the main loop: peers and clients may have to wait this long";
-        page.histogram("quorate_loop_iteration_seconds", help, &self.iterations);
+        out.histogram("quorate_loop_iteration_seconds", help, &self.iterations);
         let help = "The duration of a write that makes a batch of log entries durable";
-        page.histogram("quorate_write_seconds", help, &self.writes.durations);
+        out.histogram("quorate_write_seconds", help, &self.writes.durations);
         let help = "The number of log entries that were made durable together";
-        page.histogram("quorate_write_entries", help, &self.writes.entries);
+        out.histogram("quorate_write_entries", help, &self.writes.entries);
         let help =
             "The time that the state machine took to apply a batch, including the callbacks of clients";
-        page.histogram("quorate_apply_seconds", help, &self.applies.durations);
+        out.histogram("quorate_apply_seconds", help, &self.applies.durations);
         let help = "The number of log entries that were applied together";
-        page.histogram("quorate_apply_entries", help, &self.applies.entries);
+        out.histogram("quorate_apply_entries", help, &self.applies.entries);
     }
 }
 
@@ -106,7 +106,7 @@ impl RequestMetrics {
         let requests = requests as u64;
         match outcome {
             Outcome::Applied(_) => self.applied.observe_durations(took, requests),
-            Outcome::NotAccepted(_) => drop(self.refused.fetch_add(requests, Ordering::Relaxed)),
+            Outcome::Refused(_) => drop(self.refused.fetch_add(requests, Ordering::Relaxed)),
             Outcome::Unknown(_) => drop(self.unknown.fetch_add(requests, Ordering::Relaxed)),
         }
     }

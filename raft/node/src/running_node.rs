@@ -19,7 +19,7 @@ use super::{
     clock::{Clock, Ticker},
     commit_notices::CommitNotices,
     driver::{Driver, snapshots::SnapshotMade},
-    error::{Part, StopReason},
+    error::{Component, StopReason},
     event::{Control, NodeKey, Request},
     node_metrics::NodeMetrics,
     quiesce::node::Quiescence,
@@ -40,7 +40,7 @@ pub(crate) struct RunningNode {
     pub(super) driver: Driver,
     pub(super) shared: Arc<Shared>,
     pub(super) transport: Box<dyn Transport>,
-    pub(super) writer: Writing,
+    pub(super) writer: WriteMode,
     pub(super) applier: Arc<ApplyTask>,
     pub(super) snapshots: SnapshotThreads,
     pub(super) notices: CommitNotices,
@@ -62,11 +62,11 @@ pub(super) struct Tasks {
 }
 
 /// Where the writes of a node are executed.
-pub(super) enum Writing {
-    OnThread(Arc<WriteTask>),
+pub(super) enum WriteMode {
+    Thread(Arc<WriteTask>),
     /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking a thread would take longer
     /// than the write.
-    InLine(Box<dyn AnyWriter>),
+    Inline(Box<dyn AnyWriter>),
 }
 
 /// The threads that write snapshots, and the latest snapshot that they were given.
@@ -78,7 +78,7 @@ pub(super) struct SnapshotThreads {
     pub(super) alive: Arc<LatchGuard>,
 }
 
-impl Writing {
+impl WriteMode {
     /// Passes on `jobs`. Returns their report if they were executed at once.
     pub(super) fn write(
         &mut self,
@@ -87,9 +87,9 @@ impl Writing {
         metrics: &NodeMetrics,
     ) -> Result<Option<WriteReport>, StopReason> {
         match self {
-            Self::OnThread(task) => tasks.writes.extend(task.queue.push(jobs).then(|| Arc::clone(task))),
-            Self::InLine(_) if jobs.is_empty() => {}
-            Self::InLine(writer) => {
+            Self::Thread(task) => tasks.writes.extend(task.queue.push(jobs).then(|| Arc::clone(task))),
+            Self::Inline(_) if jobs.is_empty() => {}
+            Self::Inline(writer) => {
                 let begin = Instant::now();
                 writer.stage(mem::take(jobs));
                 let report = writer.sync()?;
@@ -138,7 +138,7 @@ impl RunningNode {
                 }
             }
             Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
-            Control::CompactionNeeded => snapshots.compaction.hurry(),
+            Control::CompactionNeeded => snapshots.compaction.force_snapshot(),
             Control::DiscardLog { last, is_first, completion } => {
                 completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)));
             }
@@ -167,22 +167,22 @@ impl RunningNode {
     pub(super) fn update_quiescence(&mut self, is_tick: bool, now: Duration) -> bool {
         // A leadership guard needs heartbeats.
         let keeps_guard = self.shared.wants_guard() && self.driver.raw.role() == StateRole::Leader;
-        let has_turned = self.quiescence.update(
+        let has_toggled = self.quiescence.update(
             &mut self.driver,
             is_tick,
             now,
             keeps_guard || self.notices.due().is_some(),
         );
-        if has_turned {
+        if has_toggled {
             self.ticker = Ticker::new(self.driver.context.options.tick, now);
             // A server may have thousands of quiesced nodes, which should not keep the room of their largest batch.
             self.driver.shrink_to_fit();
             self.applier.queue.with_jobs(VecDeque::shrink_to_fit);
-            if let Writing::OnThread(task) = &self.writer {
+            if let WriteMode::Thread(task) = &self.writer {
                 task.queue.with_jobs(VecDeque::shrink_to_fit);
             }
         }
-        has_turned
+        has_toggled
     }
 
     /// Has another thread write the next snapshot, if there is one. The previous one has ended.
@@ -258,7 +258,7 @@ impl RunningNode {
         if self.applier.queue.push(&mut vec![ApplyJob::Sync]) | self.applier.queue.close() {
             tasks.applies.push(Arc::clone(&self.applier));
         }
-        if let Writing::OnThread(task) = &self.writer {
+        if let WriteMode::Thread(task) = &self.writer {
             tasks.writes.extend(task.queue.close().then(|| Arc::clone(task)));
         }
     }
@@ -266,5 +266,5 @@ impl RunningNode {
 
 /// Catches a panic of the transport, so that the reason for stopping names it and not the library.
 fn call_transport(call: impl FnOnce()) -> Result<(), StopReason> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|payload| StopReason::panicked(Part::Transport, &*payload))
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| StopReason::panicked(Component::Transport, &*panic))
 }

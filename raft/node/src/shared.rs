@@ -130,12 +130,12 @@ impl Shared {
 
     pub(crate) fn publish(&self, status: NodeStatus) {
         let mut published = self.status.lock();
-        let is_news = status.is_news_after(&published);
+        let must_notify = status.must_notify(&published);
         let before = std::mem::replace(&mut *published, status);
         // The old status may close the file of a snapshot, which must not hold the lock.
         drop((published, before));
-        if is_news {
-            self.notifier.tell();
+        if must_notify {
+            self.notifier.notify();
         }
     }
 
@@ -182,7 +182,7 @@ impl Shared {
     /// Records why the node has stopped. Only the first reason is kept.
     pub(crate) fn record_stopped(&self, reason: StopReason) {
         self.stopped.get_or_init(|| reason);
-        self.notifier.tell();
+        self.notifier.notify();
     }
 
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {

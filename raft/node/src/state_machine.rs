@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::{LogIndex, SnapshotWriter, Term};
+use crate::consensus::{LogIndex, Term, WriteSnapshotFn};
 
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
@@ -30,7 +30,7 @@ use crate::consensus::{LogIndex, SnapshotWriter, Term};
 /// use std::io::Read;
 ///
 /// use bytes::Bytes;
-/// use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, SnapshotWriter}};
+/// use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, WriteSnapshotFn}};
 ///
 /// #[derive(Default)]
 /// struct Register(Bytes);
@@ -46,7 +46,7 @@ use crate::consensus::{LogIndex, SnapshotWriter, Term};
 ///     fn query(&self, (): ()) -> Bytes {
 ///         self.0.clone()
 ///     }
-///     fn snapshot(&self) -> SnapshotWriter {
+///     fn snapshot(&self) -> WriteSnapshotFn {
 ///         let value = self.0.clone();
 ///         Box::new(move |output| output.write_all(&value))
 ///     }
@@ -118,7 +118,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
     /// [`restore`](Self::restore) could not read its output.
-    fn snapshot(&self) -> SnapshotWriter;
+    fn snapshot(&self) -> WriteSnapshotFn;
 
     /// Replaces the whole state with the one in the snapshot. It need not read the snapshot to its end.
     ///

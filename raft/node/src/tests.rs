@@ -20,7 +20,7 @@ use super::{
     writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 use crate::{
-    consensus::{Entry, EntryId, LogIndex, SnapshotWriter, StorageWriter},
+    consensus::{Entry, EntryId, LogIndex, StorageWriter, WriteSnapshotFn},
     state_machine::{RestoreError, StateError, StateMachine, UnknownCommand},
 };
 
@@ -50,7 +50,7 @@ impl StateMachine for Journal {
         self.lines.clone()
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let lines = self.lines.clone();
         Box::new(move |output| lines.iter().try_for_each(|line| writeln!(output, "{line}")))
     }
@@ -87,7 +87,7 @@ impl<S: Machine> Machine for Extended<S> {
         self.inner.query(query)
     }
 
-    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
         self.inner.snapshot(is_backup)
     }
 

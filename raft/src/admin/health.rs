@@ -1,6 +1,6 @@
 //! Judges a cluster by the statuses of its servers. This is a pure function.
 //!
-//! [`Voters`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations that give or take a vote or the
+//! [`VoterHealth`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations that give or take a vote or the
 //! leadership are refused by it. So an operation never relies on a server that the status calls broken.
 
 #[cfg(test)]
@@ -39,7 +39,7 @@ impl Health {
     /// Judges a cluster by its status, and ignores the [health](ClusterStatus::health) in that.
     #[must_use]
     pub fn of(status: &ClusterStatus) -> Self {
-        let voters = Voters::new(&status.servers);
+        let voters = VoterHealth::new(&status.servers);
         let tolerance = |quorum: &Quorum| {
             (voters.fault_tolerance(quorum), quorum.group != MAIN_GROUP, quorum.group.clone())
         };
@@ -58,11 +58,11 @@ impl Health {
             // A server may know of a voter that was not asked, or that has not noticed its own trouble yet.
             problems.extend(voters.quorums().find_map(
                 |Quorum { group, voters: incoming, outgoing, .. }| {
-                    let (voter, impairment) = incoming
+                    let (voter, problem) = incoming
                         .iter()
                         .chain(outgoing)
-                        .find_map(|it| Some((it, voters.impairment(*it, group)?)))?;
-                    Some(format!("in {}, {voter} {impairment}", describe_group(group)))
+                        .find_map(|it| Some((it, voters.problem(*it, group)?)))?;
+                    Some(format!("in {}, {voter} {problem}", describe_group(group)))
                 },
             ));
         }
@@ -153,17 +153,17 @@ fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<Nod
 }
 
 /// Tells from the statuses of the servers that have answered which voters are healthy, and how many of them may fail.
-pub(crate) struct Voters<'a> {
+pub(crate) struct VoterHealth<'a> {
     servers: &'a BTreeMap<NodeId, ServerStatus>,
-    /// The servers that any status calls impaired in every group.
-    impaired_everywhere: BTreeSet<NodeId>,
-    /// The groups and servers that any status calls impaired.
-    impaired: BTreeSet<(&'a str, NodeId)>,
+    /// The servers that any status calls unhealthy in every group.
+    unhealthy_everywhere: BTreeSet<NodeId>,
+    /// The groups and servers that any status calls unhealthy.
+    unhealthy: BTreeSet<(&'a str, NodeId)>,
 }
 
 /// Why a server does not count as a healthy voter. It prints as the rest of a sentence that begins with the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum Impairment<'a> {
+pub(crate) enum Unhealthy<'a> {
     #[error("does not answer")]
     NoAnswer,
     /// It reports this critical condition.
@@ -177,34 +177,34 @@ pub(crate) enum Impairment<'a> {
     NoConnection(NodeId),
 }
 
-impl Impairment<'_> {
-    /// Returns whether this needs a repair. The other impairments are normal for a moment after a start or an election.
+impl Unhealthy<'_> {
+    /// Returns whether this needs a repair. The other problems are normal for a moment after a start or an election.
     pub(crate) const fn is_fault(self) -> bool {
         matches!(self, Self::Condition(it) if !matches!(it.kind, Kind::NoLeader | Kind::CatchingUp | Kind::GroupNotStarted))
     }
 }
 
-impl<'a> Voters<'a> {
+impl<'a> VoterHealth<'a> {
     pub(crate) fn new(servers: &'a BTreeMap<NodeId, ServerStatus>) -> Self {
-        let impaired_everywhere = servers.values().flat_map(|server| &server.impaired).copied().collect();
+        let unhealthy_everywhere = servers.values().flat_map(|server| &server.unhealthy).copied().collect();
         let quorums = servers.values().flat_map(|server| &server.quorums);
-        let impaired = quorums
-            .flat_map(|quorum| quorum.impaired.iter().map(|server| (&*quorum.group, *server)))
+        let unhealthy = quorums
+            .flat_map(|quorum| quorum.unhealthy.iter().map(|server| (&*quorum.group, *server)))
             .collect();
-        Self { servers, impaired_everywhere, impaired }
+        Self { servers, unhealthy_everywhere, unhealthy }
     }
 
     /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must not keep servers
     /// from being added or removed.
     pub(crate) fn accepting_failed_groups(mut self) -> Self {
         for Quorum { group, voters, .. } in self.quorums().collect::<Vec<_>>() {
-            if voters.iter().all(|voter| self.impairment(*voter, group).is_some()) {
+            if voters.iter().all(|voter| self.problem(*voter, group).is_some()) {
                 for halted in self
                     .servers
                     .values()
                     .filter(|it| it.failures.iter().any(|failure| failure.group == *group))
                 {
-                    self.impaired.remove(&(group, halted.id));
+                    self.unhealthy.remove(&(group, halted.id));
                 }
             }
         }
@@ -212,34 +212,34 @@ impl<'a> Voters<'a> {
     }
 
     /// Returns why `server` is not healthy in the group with this name. One status that says so is enough.
-    pub(crate) fn impairment(&self, server: NodeId, group: &str) -> Option<Impairment<'a>> {
-        let Some(status) = self.servers.get(&server) else { return Some(Impairment::NoAnswer) };
-        // A server that knows no leader of the main group, and is impaired in the metadata too, is probably cut off, also in
+    pub(crate) fn problem(&self, server: NodeId, group: &str) -> Option<Unhealthy<'a>> {
+        let Some(status) = self.servers.get(&server) else { return Some(Unhealthy::NoAnswer) };
+        // A server that knows no leader of the main group, and is unhealthy in the metadata too, is probably cut off, also in
         // its quiesced groups.
-        let is_cut_off = status.main.leader.is_none() && self.impaired.contains(&(METADATA_NAME, server));
-        let is_everywhere = is_cut_off || self.impaired_everywhere.contains(&server);
-        if !is_everywhere && !self.impaired.contains(&(group, server)) {
+        let is_cut_off = status.main.leader.is_none() && self.unhealthy.contains(&(METADATA_NAME, server));
+        let is_everywhere = is_cut_off || self.unhealthy_everywhere.contains(&server);
+        if !is_everywhere && !self.unhealthy.contains(&(group, server)) {
             return None;
         }
         let is_cause = |it: &&Condition| {
             it.severity == Severity::Critical && (is_everywhere || it.group.as_deref() == Some(group))
         };
-        Some(status.conditions.iter().find(is_cause).map_or(Impairment::NotFollowing, Impairment::Condition))
+        Some(status.conditions.iter().find(is_cause).map_or(Unhealthy::NotFollowing, Unhealthy::Condition))
     }
 
     /// Checks that a group would make progress with these voters. Otherwise returns one of the servers that prevent it.
-    pub(crate) fn check(&self, group: &str, voters: &[NodeId]) -> Result<(), (NodeId, Impairment<'a>)> {
+    pub(crate) fn check(&self, group: &str, voters: &[NodeId]) -> Result<(), (NodeId, Unhealthy<'a>)> {
         let quorum = Quorum { group: group.to_owned(), voters: voters.to_vec(), ..Quorum::default() };
         if self.fault_tolerance(&quorum).is_some() {
             return Ok(());
         }
-        let impaired = voters.iter().filter_map(|voter| Some((*voter, self.impairment(*voter, group)?)));
+        let unhealthy = voters.iter().filter_map(|voter| Some((*voter, self.problem(*voter, group)?)));
         let missing_link = |from: &NodeId| {
             let to = voters.iter().find(|to| !self.reaches(*from, **to))?;
-            Some((*from, Impairment::NoConnection(*to)))
+            Some((*from, Unhealthy::NoConnection(*to)))
         };
-        // Prefer an impairment that may end by itself, because then the caller should ask again.
-        let cause = impaired.min_by_key(|(_, impairment)| impairment.is_fault());
+        // Prefer a problem that may end by itself, because then the caller should ask again.
+        let cause = unhealthy.min_by_key(|(_, problem)| problem.is_fault());
         cause.or_else(|| voters.iter().find_map(missing_link)).map_or(Ok(()), Err)
     }
 
@@ -258,7 +258,7 @@ impl<'a> Voters<'a> {
     fn fault_tolerance(&self, quorum: &Quorum) -> Option<usize> {
         let voters: BTreeSet<NodeId> = quorum.voters.iter().chain(&quorum.outgoing).copied().collect();
         let healthy: Vec<_> =
-            voters.into_iter().filter(|voter| self.impairment(*voter, &quorum.group).is_none()).collect();
+            voters.into_iter().filter(|voter| self.problem(*voter, &quorum.group).is_none()).collect();
         // During a change of the membership, both sets of voters need a majority (§6).
         let spare = |servers: &[NodeId]| {
             let spare_in = |voters: &Vec<NodeId>| {
@@ -302,7 +302,7 @@ impl<'a> Voters<'a> {
             };
             let others = status.addresses.keys().copied().filter(|to| self.servers.contains_key(to));
             let missing = others.filter(|to| !self.reaches(*from, *to) && !is_reported(*to));
-            lines.extend(missing.map(|to| format!("{from} {}", Impairment::NoConnection(to))));
+            lines.extend(missing.map(|to| format!("{from} {}", Unhealthy::NoConnection(to))));
         }
         lines
     }

@@ -56,7 +56,7 @@ pub use self::{
     status::{ClusterStatus, Event, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
 };
 pub(crate) use self::{
-    health::{Impairment, Voters},
+    health::{Unhealthy, VoterHealth},
     operation::{BlockedOn, refused, spawn as spawn_operation},
     requests::LocalServer,
 };

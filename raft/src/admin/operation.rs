@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    client::{Pending, Progress},
+    client::{Pending, Waitable},
     env::{sync::Mutex, thread},
     node::{
         Outcome, Ticket,
@@ -92,7 +92,7 @@ struct Running {
     end: Option<Result<(), AdminError>>,
 }
 
-impl Progress<(), AdminError> for Running {
+impl Waitable<(), AdminError> for Running {
     fn wait(&mut self, timeout: Duration) -> Result<(), AdminError> {
         let may_wait = !ThreadRole::is_any();
         let timeout = if may_wait { timeout } else { Duration::ZERO };

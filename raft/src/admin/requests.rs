@@ -13,7 +13,7 @@ use super::{Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole
 use crate::{
     NodeId,
     backup::{self, CopyError, Manifest, Output},
-    client::{ConnectionPool, Preference, Router, RpcError, Target, value_in},
+    client::{ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
     env::{self, Instant, thread},
     group::GroupId,
     node::{Outcome, RefusalReason, internals::Completion},
@@ -56,7 +56,7 @@ impl Admin {
     }
 
     pub(super) fn remote(pool: &Arc<ConnectionPool>, timeout: Duration) -> Self {
-        let link = Link::Remote(Router::new(pool, &Target::main(), Preference::First));
+        let link = Link::Remote(Router::new(pool, &GroupRef::main(), Preference::First));
         Self { pool: Arc::clone(pool), link, reported: Arc::default(), timeout }
     }
 

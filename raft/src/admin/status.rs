@@ -76,11 +76,11 @@ pub struct ServerStatus {
     pub events: Vec<Event>,
     /// The servers to which this one has a working connection.
     pub connected: Vec<NodeId>,
-    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is impaired.
+    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is unhealthy.
     pub quorums: Vec<Quorum>,
-    /// The servers that must count as impaired in every group: this one if its disk hangs, and any that is impaired in more than
+    /// The servers that must count as unhealthy in every group: this one if its disk hangs, and any that is unhealthy in more than
     /// 100 groups.
-    pub impaired: Vec<NodeId>,
+    pub unhealthy: Vec<NodeId>,
 }
 
 /// The status of a group's replica on one server, at one moment.
@@ -153,7 +153,7 @@ pub struct Quorum {
     /// During a change of the membership, the earlier voters, which need a majority too. Otherwise empty.
     pub outgoing: Vec<NodeId>,
     /// The servers whose replicas do not do their part, as far as the reporting server knows.
-    pub impaired: Vec<NodeId>,
+    pub unhealthy: Vec<NodeId>,
 }
 
 /// An important message from the log of a server.

@@ -10,9 +10,9 @@ use std::{
 };
 
 use super::{
-    connection::{ConnectionPool, Preference, Target},
+    connection::{ConnectionPool, GroupRef, Preference},
     leadership::GroupLeadership,
-    pending::{Pending, Progress},
+    pending::{Pending, Waitable},
     read::Reader,
     route::GroupRoute,
     session::{Call, CloseBarrier, Session},
@@ -69,7 +69,7 @@ pub struct Group<S> {
 impl<S: State> Group<S> {
     /// Returns a handle for a program that runs a server.
     pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
-        let target = Target::new(slot.name.clone(), Some(slot.group));
+        let target = GroupRef::new(slot.name.clone(), Some(slot.group));
         Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), TIMEOUT, None)
     }
 
@@ -90,7 +90,7 @@ impl<S: State> Group<S> {
 
     /// Returns a handle to the named group `name`, which uses the same connections.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
-        let route = GroupRoute::new(Target::new(name, None), Arc::clone(&self.route.pool), None);
+        let route = GroupRoute::new(GroupRef::new(name, None), Arc::clone(&self.route.pool), None);
         Group::new(route, self.timeout, self.barrier.clone())
     }
 
@@ -425,7 +425,7 @@ impl<T> Write<T> {
     }
 }
 
-impl<T> Progress<T, CallError> for Write<T> {
+impl<T> Waitable<T, CallError> for Write<T> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
         self.route.check_may_wait(true)?;
         let end = self.call.wait(timeout);

@@ -18,10 +18,10 @@ use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 pub use self::{builder::ClientBuilder, group::Group, leadership::GroupLeadership, pending::Pending};
 pub(crate) use self::{
     connection::{
-        ClusterPin, Connection, ConnectionPool, Download, Forwarder, Preference, Router, RpcError, Target,
+        ClusterPin, Connection, ConnectionPool, Download, Forwarder, GroupRef, Preference, Router, RpcError,
         value_in,
     },
-    pending::Progress,
+    pending::Waitable,
 };
 use self::{route::GroupRoute, session::CloseBarrier};
 use crate::typed::State;
@@ -57,7 +57,7 @@ impl<S: State> ClientBuilder<Client<S>> {
     pub fn connect(self) -> Client<S> {
         let (timeout, pool) = (self.timeout, self.into_pool());
 
-        let route = GroupRoute::new(Target::main(), pool, None);
+        let route = GroupRoute::new(GroupRef::main(), pool, None);
         Client { main: Group::new(route, timeout, Some(Arc::new(CloseBarrier::new()))) }
     }
 }

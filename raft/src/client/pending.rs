@@ -24,17 +24,17 @@ use crate::typed::CallError;
 /// | a read | It is not repeated | Its result is discarded |
 /// | an operation | It continues | It continues |
 #[must_use = "only this tells the result"]
-pub struct Pending<T, E = CallError>(Box<dyn Progress<T, E>>);
+pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
 /// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better whether
 /// another attempt fits into its timeout.
-pub(crate) trait Progress<T, E>: Send {
+pub(crate) trait Waitable<T, E>: Send {
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
 }
 
 impl<T, E> Pending<T, E> {
-    pub(crate) fn new(progress: impl Progress<T, E> + 'static) -> Self {
+    pub(crate) fn new(progress: impl Waitable<T, E> + 'static) -> Self {
         Self(Box::new(progress))
     }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::{
     connection::{Preference, Router, RpcResult},
     group::Group,
-    pending::{Pending, Progress},
+    pending::{Pending, Waitable},
     route::{Destination, GroupRoute, error_in},
     session::Route as _,
 };
@@ -263,7 +263,7 @@ impl<T> ReadProgress<T> {
     }
 }
 
-impl<T> Progress<T, CallError> for ReadProgress<T> {
+impl<T> Waitable<T, CallError> for ReadProgress<T> {
     fn wait(&mut self, timeout: Duration) -> Result<T, CallError> {
         self.reader.route.check_may_wait(false)?;
         let future = self.future.as_mut().map_err(|error| error.clone())?;

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    connection::{ConnectionPool, Preference, Router, RpcResult, Target},
+    connection::{ConnectionPool, GroupRef, Preference, Router, RpcResult},
     read::QueryQueue,
     session::{OnReplies, Route},
     watermark::ReadWatermark,
@@ -22,7 +22,7 @@ use crate::{
 
 /// The route to one group. All clones of a handle share it.
 pub(super) struct GroupRoute {
-    pub(super) target: Arc<Target>,
+    pub(super) target: Arc<GroupRef>,
     pub(super) pool: Arc<ConnectionPool>,
     /// `None` if this program does not run a server.
     pub(super) slot: Option<Arc<ReplicaSlot>>,
@@ -42,7 +42,7 @@ pub(super) enum Destination<'a> {
 
 impl GroupRoute {
     pub(super) fn new(
-        target: Arc<Target>,
+        target: Arc<GroupRef>,
         pool: Arc<ConnectionPool>,
         slot: Option<Arc<ReplicaSlot>>,
     ) -> Self {

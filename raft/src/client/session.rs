@@ -35,7 +35,7 @@ use crate::{
     typed::CallError,
     util::{
         backoff::{Backoff, RETRY_PAUSE},
-        latch::{Ended, LatchGuard},
+        latch::{Latch, LatchGuard},
     },
 };
 
@@ -248,7 +248,7 @@ fn in_doubt(refusal: &CallError) -> CallError {
         CallError::OtherCluster { expected, found, .. } => {
             CallError::OtherCluster { expected, found, was_sent: true }
         }
-        CallError::NotAccepted(Refusal { reason: RefusalReason::StateMachineFailed { index }, .. }) => {
+        CallError::Refused(Refusal { reason: RefusalReason::StateMachineFailed { index }, .. }) => {
             CallError::Unknown(UnknownReason::StateMachineFailed { index })
         }
         _ => CallError::UNDECIDED,
@@ -530,7 +530,7 @@ impl SessionState {
 pub(super) struct CloseBarrier {
     /// Each of these requests holds a reference.
     token: Option<Arc<LatchGuard>>,
-    ended: Ended,
+    ended: Latch,
 }
 
 impl CloseBarrier {

@@ -21,12 +21,12 @@ use std::{
     time::Duration,
 };
 
-use super::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
+use super::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
 use crate::{
     admin::ClusterStatus,
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
     client::Download,
-    consensus::{NodeId, SnapshotWriter},
+    consensus::{NodeId, WriteSnapshotFn},
     env::{self, Instant, thread},
     group::GroupId,
     node::{Export, Outcome, RefusalReason, Ticket},
@@ -41,7 +41,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest and the longest time between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-impl Cluster {
+impl ClusterAgent {
     /// Copies all groups that are available, after it has waited for the others.
     fn take_cut(&self) -> Result<(Sources, Cut), String> {
         let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
@@ -146,7 +146,7 @@ const fn needs_operator(reason: RefusalReason) -> bool {
     matches!(reason, RefusalReason::StateMachineFailed { .. })
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns all groups, including that of the metadata.
     fn all_groups(&self) -> BTreeSet<GroupId> {
         self.context
@@ -172,12 +172,12 @@ impl Cluster {
             if groups.is_empty() {
                 continue;
             }
-            let obstacles: Vec<_> = self
+            let blockers: Vec<_> = self
                 .ask(server, PeerRequest::CanExport(groups.clone()), RESPONSE_TIMEOUT)
                 .await
                 .unwrap_or_default();
-            for (group, obstacle) in groups.into_iter().zip(obstacles) {
-                match (obstacle, sources.unavailable.get_mut(&group)) {
+            for (group, blocker) in groups.into_iter().zip(blockers) {
+                match (blocker, sources.unavailable.get_mut(&group)) {
                     (None, _) => {
                         sources.unavailable.remove(&group);
                         sources.found.insert(group, server);
@@ -208,7 +208,7 @@ impl Cluster {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
         if sources.len() == 2 && sources.on(self.context.server).len() == 2 && is_listed_exactly(sources) {
-            // The main group alone needs no pause. This server has applied the metadata in its copy, so the list is current then.
+            // The main group alone needs no pause. After the copy, the metadata are current, and show whether it is still alone.
             let (cut, _) = self.copy_states(sources)?;
             return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
         }
@@ -247,7 +247,7 @@ impl Cluster {
         servers: &BTreeSet<NodeId>,
         committed: &BTreeMap<GroupId, u64>,
     ) -> Result<(), String> {
-        if timeout(PAUSE_MAX, self.refresh()).await != Some(true) {
+        if timeout(PAUSE_MAX, self.sync_metadata()).await != Some(true) {
             return Err("the metadata have no leader".to_owned());
         }
         let mut groups = self.all_groups();
@@ -295,29 +295,29 @@ impl Cluster {
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The copies of some states on this server. They stay as they are, while the groups go on.
-struct Exports(Vec<(GroupManifest, SnapshotWriter)>);
+struct Exports(Vec<(GroupManifest, WriteSnapshotFn)>);
 
 // What each server does for a backup: it pauses its replicas, and copies their states.
-impl Cluster {
+impl ClusterAgent {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
-    pub(crate) async fn export_obstacles(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
+    pub(crate) async fn export_blockers(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
         let stopped = || Ticket::refused(RefusalReason::Stopped);
         let barrier = |group: &GroupId| self.replica(*group).map_or_else(stopped, |it| it.read_barrier());
         let (barriers, mut end): (Vec<_>, _) =
             (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
-        let mut obstacles = Vec::new();
+        let mut blockers = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
-            obstacles.push(match until(&mut end, barrier).await {
+            blockers.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => self
                     .context
                     .failures
                     .of(*group)
                     .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
-                Some(Outcome::NotAccepted(refusal)) => Some(refusal.reason),
+                Some(Outcome::Refused(refusal)) => Some(refusal.reason),
                 Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
             });
         }
-        obstacles
+        blockers
     }
 
     /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero. Returns their
@@ -351,7 +351,7 @@ impl Cluster {
                     exports.push((manifest, write));
                     continue;
                 }
-                Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
+                Some(Outcome::Refused(refusal)) => refusal.to_string(),
                 Some(Outcome::Unknown(reason)) => reason.to_string(),
                 None => "its state machine does not answer".to_owned(),
             };

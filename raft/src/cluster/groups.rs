@@ -7,7 +7,7 @@ use std::{any::type_name, sync::Arc, time::Duration};
 
 use slog::error;
 
-use super::{Cluster, PAUSE, RESPONSE_TIMEOUT};
+use super::{ClusterAgent, PAUSE, RESPONSE_TIMEOUT};
 use crate::{
     admin::AdminError,
     consensus::{NodeId, StorageError},
@@ -26,7 +26,7 @@ const NAME_MAX: usize = 200;
 /// The maximum number of groups that are created at once. Together they are as large as one large command.
 const CREATE_MAX: usize = 1_000;
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns the ids of the groups with these names. Creates groups that do not exist, `on` these servers.
     pub(crate) fn find_or_create(
         &self,
@@ -58,7 +58,7 @@ impl Cluster {
         limit: Duration,
     ) -> Result<(), AdminError> {
         // An outdated table may contain groups whose removal another server has already reported as done.
-        self.refresh_within(limit)?;
+        self.sync_metadata_within(limit)?;
         let missing: Vec<_> = names.iter().filter(|name| self.group_named(name).is_none()).collect();
         for names in missing.chunks(CREATE_MAX) {
             let servers = on
@@ -179,9 +179,9 @@ impl Cluster {
                 "the replica of {} cannot be restarted, and has {reason}",
                 self.describe(group)
             );
-            let is_shortage =
+            let is_exhausted =
                 matches!(&reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
-            if group == GroupId::MAIN && !is_shortage {
+            if group == GroupId::MAIN && !is_exhausted {
                 self.fail(&reason);
             }
             // The reconciler tries again if that may help.

@@ -43,7 +43,7 @@ use std::{
 pub(crate) use self::{
     event_log::EventLog,
     reconciler::discovery::discover,
-    registration::serve_locate,
+    registration::serve_announce,
     repair::{RemotePeers, RepairSource},
     startup::{Join, JoinService},
     workers::Workers,
@@ -61,7 +61,7 @@ use crate::{
     metadata::{MetadataCommand, MetadataReply},
     metrics::Metrics,
     node::{NodeStatus, Outcome, Refusal, StopReason, internals::Outcomes},
-    protocol::{GroupRequest, Reply, Response, Routing},
+    protocol::{GroupRequest, Reply, Response, Topology},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
     sessions::SessionResponse,
     task::{block_on, join_all, timeout},
@@ -78,8 +78,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest and the longest pause between two attempts.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// The cluster, as one of its running servers sees it.
-pub(crate) struct Cluster {
+/// The part of a running server that manages its replicas, and does its share of managing the cluster.
+pub(crate) struct ClusterAgent {
     this: Weak<Self>,
     pub(crate) context: Arc<ServerContext>,
     /// The replica of the metadata. It is never restarted, and the server stops with it.
@@ -95,14 +95,14 @@ pub(crate) struct Cluster {
     started: Instant,
     disk: Mutex<watchdog::DiskStatus>,
     watchdog: Mutex<watchdog::Watchdog>,
-    findings: Mutex<verification::Findings>,
+    results: Mutex<verification::CheckResults>,
     operations: Mutex<admin::Operations>,
     /// Whether the metrics or the dashboard show the status of the cluster, and the last one with its time.
     is_observed: AtomicBool,
     observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns the cluster of a server whose metadata and main group run in these slots.
     pub(crate) fn new(
         context: Arc<ServerContext>,
@@ -132,7 +132,7 @@ impl Cluster {
             events,
             started,
             disk: Mutex::default(),
-            findings: Mutex::default(),
+            results: Mutex::default(),
             operations: Mutex::default(),
             is_observed: AtomicBool::new(false),
             observed: Mutex::default(),
@@ -173,20 +173,20 @@ impl Cluster {
 
     /// Waits until this server has applied all metadata that were committed before this call. Returns false
     /// if no leader has confirmed it in time.
-    pub(crate) async fn refresh(&self) -> bool {
-        let is_current = matches!(
+    pub(crate) async fn sync_metadata(&self) -> bool {
+        let has_synced = matches!(
             timeout(RESPONSE_TIMEOUT, self.metadata_replica.read_barrier()).await,
             Some(Outcome::Applied(()))
         );
-        if is_current {
-            self.context.metadata.mark_current();
+        if has_synced {
+            self.context.metadata.mark_synced();
         }
-        is_current
+        has_synced
     }
 
-    /// Like [`refresh`](Self::refresh), but blocks, and repeats it until it succeeds or `limit` is over.
-    fn refresh_within(&self, limit: Duration) -> Result<(), AdminError> {
-        self.retry(limit, |rest| block_on(timeout(rest, self.refresh()))?.then_some(Ok(())))
+    /// Like [`sync_metadata`](Self::sync_metadata), but blocks, and repeats it until it succeeds or `limit` is over.
+    fn sync_metadata_within(&self, limit: Duration) -> Result<(), AdminError> {
+        self.retry(limit, |rest| block_on(timeout(rest, self.sync_metadata()))?.then_some(Ok(())))
     }
 
     /// Proposes commands to the metadata, which are applied in this order. Returns their replies.
@@ -245,8 +245,8 @@ impl Cluster {
 
     /// Returns whether the server of `node` responds, and runs a replica of the group.
     async fn is_running(&self, group: GroupId, node: NodeId) -> bool {
-        let response = self.call(node, GroupRequest::Routing.to(group), PROBE_TIMEOUT).await;
-        matches!(response, Some(Response::Routing(routing)) if routing.has_replica)
+        let response = self.call(node, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
+        matches!(response, Some(Response::Topology(topology)) if topology.has_replica)
     }
 
     /// Returns those of these servers that are running.
@@ -257,9 +257,9 @@ impl Cluster {
     }
 
     /// Returns where a group runs, for its clients.
-    pub(crate) fn routing(&self, group: GroupId) -> Routing {
+    pub(crate) fn topology(&self, group: GroupId) -> Topology {
         let metadata = &self.context.metadata;
-        let (is_current, addresses) = (metadata.is_current(), metadata.latest_addresses());
+        let (has_synced, addresses) = (metadata.has_synced(), metadata.latest_addresses());
         let address = |node: NodeId| addresses.get(&server_of(node)).cloned();
         let members: Vec<_> = addresses.values().cloned().collect();
         let replicas = match metadata.read().groups.group(group) {
@@ -269,9 +269,9 @@ impl Cluster {
         let replica = self.running_replica(group);
         let leader = replica.as_ref().and_then(|replica| replica.node.status().core.leader);
         let leads = replica.as_ref().is_some_and(|replica| leader == Some(replica.id()));
-        Routing {
+        Topology {
             members,
-            is_current,
+            has_synced,
             replicas,
             leader: leader.and_then(address),
             has_replica: replica.is_some(),
@@ -293,7 +293,7 @@ impl Cluster {
     ) -> Response {
         match outcome {
             Outcome::Applied(result) => respond(result),
-            Outcome::NotAccepted(Refusal { reason, leader }) => {
+            Outcome::Refused(Refusal { reason, leader }) => {
                 let redirect = leader.and_then(|leader| self.context.metadata.address_of(leader));
                 Response::Refused { reason, redirect }
             }

@@ -1,10 +1,10 @@
 //! Serves the requests of servers that join the cluster or have moved.
 
-use super::{Cluster, startup::check_clocks};
+use super::{ClusterAgent, startup::check_clocks};
 use crate::{
     consensus::NodeId,
     group::GroupId,
-    metadata::{Admission, MemberChange, MemberReply, MetadataCommand, MetadataReply, NewMember},
+    metadata::{MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember},
     node::RefusalReason,
     protocol::Response,
     replica::ServerContext,
@@ -12,15 +12,15 @@ use crate::{
 
 /// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
 /// so it learns that here.
-pub(crate) fn serve_locate(context: &ServerContext, server: NodeId, address: &str) -> Response {
+pub(crate) fn serve_announce(context: &ServerContext, server: NodeId, address: &str) -> Response {
     if context.metadata.read().members.was_removed(server) {
         return Response::Removed;
     }
-    context.metadata.locate(server, address);
+    context.metadata.on_announce(server, address);
     Response::of(&(context.server, context.metadata.latest_addresses()))
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// [Registers](Self::register) another server, if its clock is right.
     pub(crate) async fn serve_join(&self, new_member: NewMember, clock_ms: u64) -> Response {
         match check_clocks(clock_ms) {
@@ -33,15 +33,15 @@ impl Cluster {
 
     /// Adds a server to the table of members, or updates its address. Returns the information with which it can start.
     pub(super) async fn register(&self, new_member: NewMember) -> Response {
-        if !self.refresh().await {
+        if !self.sync_metadata().await {
             return Response::refused(RefusalReason::NoLeader);
         }
-        if let Some(objection) = self.objection_to(&new_member).await {
-            return objection;
+        if let Some(response) = self.check_registration(&new_member).await {
+            return response;
         }
         let outcome = self.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
         self.response_of(outcome, |replies| match replies[..] {
-            [MetadataReply::Members(MemberReply::Registered { node })] => Response::of(&self.admission(node)),
+            [MetadataReply::Members(MemberReply::Registered { node })] => Response::of(&self.member_info(node)),
             [MetadataReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
                 "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
                 `take_over`; if it is another server, use another address for this one"
@@ -51,12 +51,12 @@ impl Cluster {
         })
     }
 
-    /// Objects to a registration that would take the address or the place of a server that is running.
-    async fn objection_to(&self, new_member: &NewMember) -> Option<Response> {
-        let NewMember { address, store, .. } = new_member;
+    /// Returns a refusal if the registration would take the address or the place of a server that is running.
+    async fn check_registration(&self, new_member: &NewMember) -> Option<Response> {
+        let NewMember { address, dir_id, .. } = new_member;
         let (known, other) = {
             let members = &self.context.metadata.read().members;
-            (members.node_of(*store), members.node_at(address)?)
+            (members.node_of(*dir_id), members.node_at(address)?)
         };
         if known == Some(other) || !self.is_running(GroupId::METADATA, other).await {
             return None;
@@ -72,11 +72,11 @@ impl Cluster {
     }
 
     /// Returns the information with which the server that was registered as `node` starts.
-    fn admission(&self, node: u64) -> Admission {
+    fn member_info(&self, node: u64) -> MemberInfo {
         let addresses = self.context.metadata.latest_addresses();
         let skipped =
             self.context.metadata.read().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());
-        Admission {
+        MemberInfo {
             node,
             initial_members: self.context.initial_members.clone(),
             addresses,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io::Write, sync::Arc, time::Duration};
 
 use serde::de::DeserializeOwned;
 
-use super::Cluster;
+use super::ClusterAgent;
 use crate::{
     NodeId,
     admin::{Admin, LocalServer},
@@ -25,7 +25,7 @@ const GROUPS_MAX: usize = 1_000;
 /// How long a lookup waits until the leader has confirmed that the metadata are current.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl LocalServer for Cluster {
+impl LocalServer for ClusterAgent {
     fn id(&self) -> NodeId {
         self.context.server
     }
@@ -33,8 +33,8 @@ impl LocalServer for Cluster {
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response> {
         Box::pin(async move {
             match request {
-                Request::Group { group, request: GroupRequest::Routing } => {
-                    Response::Routing(self.routing(group))
+                Request::Group { group, request: GroupRequest::Topology } => {
+                    Response::Topology(self.topology(group))
                 }
                 Request::Group { .. } => Response::NotUnderstood,
                 Request::FindGroup { name, must_exist } => self.find_group(&name, must_exist).await,
@@ -49,7 +49,7 @@ impl LocalServer for Cluster {
     }
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns an admin that waits for `limit` until a server answers.
     pub(crate) fn admin(&self, limit: Duration) -> Admin {
         #[expect(clippy::expect_used, reason = "a cluster exists only in an `Arc`, which the caller holds")]
@@ -114,7 +114,7 @@ impl Cluster {
             PeerRequest::TransferLeader { group, to } => self.transfer_from(group, to).await,
             // Only the thread of an operation gets here. The requests of others are served on a thread that may use the disk.
             PeerRequest::PromiseSkip { group, index, round } => self.promise_skip(group, index, round),
-            PeerRequest::CanExport(groups) => Response::of(&self.export_obstacles(&groups).await),
+            PeerRequest::CanExport(groups) => Response::of(&self.export_blockers(&groups).await),
             PeerRequest::Pause { millis } => {
                 Response::of(&self.pause_replicas(Duration::from_millis(millis.into())).await)
             }
@@ -133,12 +133,12 @@ impl Cluster {
     /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if they
     /// have no leader, so that the other groups stay available then.
     async fn find_group(&self, name: &str, must_exist: bool) -> Response {
-        let is_current = timeout(LOOKUP_TIMEOUT, self.refresh()).await == Some(true);
+        let has_synced = timeout(LOOKUP_TIMEOUT, self.sync_metadata()).await == Some(true);
         match self.group_named(name) {
-            _ if must_exist && !is_current => {
+            _ if must_exist && !has_synced => {
                 self.refusal().unwrap_or(Response::refused(RefusalReason::NoLeader))
             }
-            Some(group) if self.context.metadata.is_current() => Response::Group(group),
+            Some(group) if self.context.metadata.has_synced() => Response::Group(group),
             Some(_) => Response::refused(RefusalReason::NoLeader),
             None if must_exist => Response::Failed(format!("there is no group {name}")),
             None => Response::NoGroup,
@@ -146,7 +146,7 @@ impl Cluster {
     }
 
     async fn find_server(&self, server: &str) -> Response {
-        if self.refusal().is_some() || timeout(LOOKUP_TIMEOUT, self.refresh()).await != Some(true) {
+        if self.refusal().is_some() || timeout(LOOKUP_TIMEOUT, self.sync_metadata()).await != Some(true) {
             return self.refusal().unwrap_or(Response::refused(RefusalReason::NoLeader));
         }
         self.server_named(server)

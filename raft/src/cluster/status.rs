@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Cluster, watchdog::Impaired};
+use super::{ClusterAgent, watchdog::UnhealthyServers};
 use crate::{
     NodeId,
     admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
@@ -22,14 +22,14 @@ use crate::{
 /// A status describes at most this many replicas that have failed.
 const FAILURES_MAX: usize = 20;
 
-/// A server that is impaired in more groups than this is reported as impaired in all, so that a status stays small.
-const IMPAIRED_GROUPS_MAX: usize = 100;
+/// A server that is unhealthy in more groups than this is reported as unhealthy in all, so that a status stays small.
+const UNHEALTHY_GROUPS_MAX: usize = 100;
 
 /// The pause after which the status of the cluster is collected again, and how long the other servers may take to answer.
 const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Cluster {
+impl ClusterAgent {
     pub(super) fn name_of(&self, group: GroupId) -> String {
         self.context.metadata.read().name_of(group)
     }
@@ -41,10 +41,10 @@ impl Cluster {
 
     /// Returns the status of this server, without waiting.
     pub(crate) fn server_status(&self) -> ServerStatus {
-        let (impaired, context, main) = (self.check_progress(), &self.context, self.main_replica());
+        let (unhealthy, context, main) = (self.check_progress(), &self.context, self.main_replica());
         let (node, disk) = (self.main_status(), self.disk.lock().clone());
-        let (quorums, impaired) = self.quorums(&node, impaired);
-        let has_joined = |state| matches!(state, MemberState::Settled | MemberState::Changing);
+        let (quorums, unhealthy) = self.quorums(&node, unhealthy);
+        let has_joined = |state| matches!(state, MemberState::Active | MemberState::Changing);
         let read_replicas =
             context.metadata.read().members.matching(|it| it.is_learner && has_joined(it.state)).collect();
         ServerStatus {
@@ -57,9 +57,9 @@ impl Cluster {
             main: self.replica_status(&main, &node),
             addresses: context.metadata.latest_addresses(),
             read_replicas,
-            log_bytes: disk.room.used_bytes,
-            allocated_bytes: disk.room.allocated_bytes,
-            free_bytes: disk.room.free_bytes,
+            log_bytes: disk.usage.used_bytes,
+            allocated_bytes: disk.usage.allocated_bytes,
+            free_bytes: disk.usage.free_bytes,
             totals: main.node.totals(),
             conditions: context.conditions.list(),
             differences: self.differences(),
@@ -74,7 +74,7 @@ impl Cluster {
             events: self.events.list(),
             connected: context.transport.iter().flat_map(|transport| transport.connected_peers()).collect(),
             quorums,
-            impaired,
+            unhealthy,
         }
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
             failure: node.failure.as_deref().cloned(),
             // These are read after `applied`, so that none is missing up to there.
             digests: self.context.digests.of(replica.group),
-            equal_at: self.findings.lock().equal_at.get(&replica.group).copied().unwrap_or(0),
+            equal_at: self.results.lock().equal_at.get(&replica.group).copied().unwrap_or(0),
         }
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
                 learners: placement.learners.iter().copied().map(server_of).collect(),
                 leader: replica.as_ref().and_then(|replica| replica.core.leader).map(server_of),
                 applied: replica.map(|replica| replica.applied()),
-                is_moving: !placement.is_settled,
+                is_moving: !placement.is_converged,
             }
         };
         self.context
@@ -126,27 +126,27 @@ impl Cluster {
             .collect()
     }
 
-    /// Returns the voters of all groups, and the servers that are impaired in all of them.
-    fn quorums(&self, main: &NodeStatus, mut impaired: Impaired) -> (Vec<Quorum>, Vec<NodeId>) {
+    /// Returns the voters of all groups, and the servers that are unhealthy in all of them.
+    fn quorums(&self, main: &NodeStatus, mut unhealthy: UnhealthyServers) -> (Vec<Quorum>, Vec<NodeId>) {
         let mut counts = BTreeMap::<NodeId, usize>::new();
-        impaired.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
-        counts.retain(|_, count| *count > IMPAIRED_GROUPS_MAX);
+        unhealthy.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
+        counts.retain(|_, count| *count > UNHEALTHY_GROUPS_MAX);
         let everywhere: BTreeSet<_> =
-            counts.into_keys().chain(impaired.is_server_impaired.then_some(self.context.server)).collect();
+            counts.into_keys().chain(unhealthy.is_server_unhealthy.then_some(self.context.server)).collect();
         let (mut quorums, mut seen) = (Vec::new(), BTreeSet::new());
         let mut add = |group: GroupId, name: &str, voters: &[NodeId], outgoing: &[NodeId]| {
             let [voters, outgoing] =
                 [voters, outgoing].map(|nodes| nodes.iter().copied().map(server_of).collect::<BTreeSet<_>>());
-            let impaired: Vec<_> = impaired
+            let unhealthy: Vec<_> = unhealthy
                 .in_groups
                 .remove(&group)
                 .unwrap_or_default()
                 .difference(&everywhere)
                 .copied()
                 .collect();
-            if !impaired.is_empty() || seen.insert((voters.clone(), outgoing.clone())) {
+            if !unhealthy.is_empty() || seen.insert((voters.clone(), outgoing.clone())) {
                 let [voters, outgoing] = [voters, outgoing].map(Vec::from_iter);
-                quorums.push(Quorum { group: name.to_owned(), voters, outgoing, impaired });
+                quorums.push(Quorum { group: name.to_owned(), voters, outgoing, unhealthy });
             }
         };
         let voters = &main.core.membership.voters;
@@ -155,7 +155,7 @@ impl Cluster {
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
         for (group, placement) in self.context.metadata.read().groups.named() {
             // Only a group that is moving has other voters than its placement. A replica without a leader may have missed the change.
-            let moving = (!placement.is_settled)
+            let moving = (!placement.is_converged)
                 .then(|| self.replica(group))
                 .flatten()
                 .map(|it| it.node.status().core);

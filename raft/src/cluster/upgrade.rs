@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, PROBE_TIMEOUT, reconciler::desired_members};
+use super::{ClusterAgent, PROBE_TIMEOUT, reconciler::desired_members};
 use crate::{
     consensus::NodeId,
     group::{GroupId, server_of},
@@ -23,7 +23,7 @@ use crate::{
     sessions::SystemCommand,
 };
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns the groups that this server leads, and whose state its program supports in a later version than the active
     /// one. Leaves out those that cannot begin a version because of a failure.
     pub(super) fn outdated_groups(&self) -> Vec<GroupId> {
@@ -38,7 +38,7 @@ impl Cluster {
     /// not the latest version of this program for one of them.
     pub(super) async fn upgrade(&self) -> Option<String> {
         // A server that was just started may not have applied the command yet that has switched to the version.
-        if !self.refresh().await {
+        if !self.sync_metadata().await {
             return Some("the metadata have no leader".to_owned());
         }
         let (versions, groups) = (&self.context.versions, self.outdated_groups());
@@ -53,16 +53,16 @@ impl Cluster {
                 servers.entry(server_of(node)).or_default().push(group);
             }
         }
-        let mut obstacle = None;
+        let mut blocker = None;
         for (server, groups) in &servers {
             let Some(supported) = self.versions_on(*server, groups).await else {
-                obstacle = Some(format!("{server} does not answer"));
+                blocker = Some(format!("{server} does not answer"));
                 agreed.retain(|group, _| !groups.contains(group));
                 continue;
             };
             for (group, VersionSupport { known, .. }) in groups.iter().zip(supported) {
                 if let Some(agreed) = agreed.get_mut(group).filter(|agreed| known < **agreed) {
-                    obstacle = Some(format!("the program on {server} supports only version {known}"));
+                    blocker = Some(format!("the program on {server} supports only version {known}"));
                     *agreed = known;
                 }
             }
@@ -73,7 +73,7 @@ impl Cluster {
             let command = SystemCommand::BeginVersion(version).encode_plain();
             drop(self.replica(group).map(|replica| replica.submit(command)));
         }
-        obstacle
+        blocker
     }
 
     /// Returns the command that reports the versions of this program, if the metadata have other ones. A new group begins with

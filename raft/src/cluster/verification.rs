@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, PROBE_TIMEOUT};
+use super::{ClusterAgent, PROBE_TIMEOUT};
 use crate::{
     NodeId,
     admin::Comparison,
     group::GroupId,
-    metrics::Page,
+    metrics::Encoder,
     protocol::Response,
     replica::Replica,
     sessions::SystemCommand,
@@ -25,7 +25,7 @@ pub(super) const ADVICE: &str = "correct what is not deterministic in the state 
 
 /// The results of the comparisons in which this server has taken part.
 #[derive(Default)]
-pub(super) struct Findings {
+pub(super) struct CheckResults {
     /// The last index at which each replica was equal to the others.
     pub(super) equal_at: BTreeMap<GroupId, u64>,
     /// The comparison that has first shown the current difference in each group.
@@ -35,7 +35,7 @@ pub(super) struct Findings {
     unchecked: u64,
 }
 
-impl Findings {
+impl CheckResults {
     /// Records a comparison on the server `own`.
     fn record(&mut self, group: GroupId, own: NodeId, comparison: &Comparison) {
         let is_compared = comparison.states.iter().flatten().any(|server| *server == own);
@@ -60,7 +60,7 @@ impl Findings {
     }
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later one.
     pub(super) async fn add_digest_entry(&self, replica: &Replica) -> Response {
         let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
@@ -103,12 +103,12 @@ impl Cluster {
         let (admin, addresses) = (self.admin(PROBE_TIMEOUT), self.addresses_of(&replica));
         let replicas = admin.replicas(addresses.clone(), group).await;
         let comparison = admin.compare(group, &self.name_of(group), index, replicas, &addresses).await;
-        let (own, mut findings) = (self.context.server, self.findings.lock());
+        let (own, mut results) = (self.context.server, self.results.lock());
         // The replica may have left meanwhile.
         if self.replica(group).is_some() {
-            findings.record(group, own, &comparison);
+            results.record(group, own, &comparison);
         }
-        if findings.differences.contains_key(&group)
+        if results.differences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
             self.context.digests.repeat_later(group);
@@ -118,33 +118,33 @@ impl Cluster {
     /// Forgets the comparisons of a replica that has left this server.
     pub(super) fn forget_comparisons(&self, group: GroupId) {
         self.context.digests.forget(group);
-        let mut findings = self.findings.lock();
-        findings.equal_at.remove(&group);
-        findings.differences.remove(&group);
+        let mut results = self.results.lock();
+        results.equal_at.remove(&group);
+        results.differences.remove(&group);
     }
 
     /// Returns the first of the differences that are known to this server.
     pub(super) fn differences(&self) -> Vec<Comparison> {
-        self.findings.lock().differences.values().take(DIFFERENCES_MAX).cloned().collect()
+        self.results.lock().differences.values().take(DIFFERENCES_MAX).cloned().collect()
     }
 
-    pub(super) fn describe_comparisons(&self, page: &mut Page<'_>) {
+    pub(super) fn collect_comparisons(&self, out: &mut Encoder<'_>) {
         let (outcomes, differing) = {
-            let Findings { equal, different, unchecked, differences, .. } = &*self.findings.lock();
+            let CheckResults { equal, different, unchecked, differences, .. } = &*self.results.lock();
             ([("equal", *equal), ("different", *different), ("unchecked", *unchecked)], differences.len())
         };
         let help = "Comparisons of the replicas on this server with those on other servers, by their outcome";
-        page.counters("quorate_comparisons", help, "outcome", outcomes);
+        out.counters("quorate_comparisons", help, "outcome", outcomes);
         let help = "Groups with a replica on this server whose replicas have different states";
-        page.gauge("quorate_groups_differing", help, differing as u64);
+        out.gauge("quorate_groups_differing", help, differing as u64);
         let help = "Replicas on this server that are never compared, because their states supply no digest";
-        page.gauge("quorate_replicas_without_digest", help, self.context.digests.without_digest());
+        out.gauge("quorate_replicas_without_digest", help, self.context.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };
         let help = "1 for each `group` whose replicas differ. Further labels are the `servers` by their states, and the `entries` among which the cause is";
         let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
-        page.labelled_gauges("quorate_replicas_differ", help, differences);
+        out.labelled_gauges("quorate_replicas_differ", help, differences);
     }
 }
 
@@ -160,10 +160,10 @@ mod tests {
 
     #[test]
     fn a_difference_stays_until_all_its_servers_are_equal_or_gone() {
-        let mut findings = Findings::default();
+        let mut results = CheckResults::default();
         let mut record = |comparison| {
-            findings.record(GroupId::MAIN, NodeId(1), &comparison);
-            findings.differences.get(&GroupId::MAIN).map(|difference| difference.index)
+            results.record(GroupId::MAIN, NodeId(1), &comparison);
+            results.differences.get(&GroupId::MAIN).map(|difference| difference.index)
         };
         assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(5));
         assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "it is known");

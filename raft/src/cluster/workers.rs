@@ -4,14 +4,14 @@ use std::{io, time::Duration};
 
 use crate::{
     env::thread,
-    util::latch::{Ended, LatchGuard},
+    util::latch::{Latch, LatchGuard},
 };
 
 /// Threads that are stopped together. They also end when this is dropped.
 #[derive(Default)]
 pub(crate) struct Workers {
     running: Vec<LatchGuard>,
-    ends: Vec<Ended>,
+    ends: Vec<Latch>,
 }
 
 impl Workers {

@@ -25,7 +25,7 @@ pub(super) struct History {
 
 impl History {
     /// Adds a point with the work of all servers since the last one, if that is due.
-    pub(super) fn note(&mut self, clock_ms: u64, (at, status): (Instant, Arc<ClusterStatus>)) {
+    pub(super) fn record(&mut self, clock_ms: u64, (at, status): (Instant, Arc<ClusterStatus>)) {
         let (before_at, before) = self.last.get_or_insert_with(|| (at, Arc::clone(&status))).clone();
         if at < before_at + STEP {
             return;
@@ -39,9 +39,9 @@ impl History {
             let earlier = if later.uptime_ms < earlier.uptime_ms { &zero } else { &earlier.totals };
             commands += later.totals.commands.saturating_sub(earlier.commands);
             queries += later.totals.queries.saturating_sub(earlier.queries);
-            let classes = later.totals.command_times.since(&earlier.command_times).classes;
-            times.classes.resize(classes.len().max(times.classes.len()), 0);
-            times.classes.iter_mut().zip(classes).for_each(|(sum, count)| *sum += count);
+            let buckets = later.totals.command_times.since(&earlier.command_times).buckets;
+            times.buckets.resize(buckets.len().max(times.buckets.len()), 0);
+            times.buckets.iter_mut().zip(buckets).for_each(|(sum, count)| *sum += count);
         }
         #[expect(clippy::cast_precision_loss, reason = "a plot is not that exact")]
         let rate = |count: u64| Some((count as f64 / (at - before_at).as_secs_f64() * 10.0).round() / 10.0);
@@ -65,7 +65,7 @@ mod tests {
             totals.commands = commands;
             let server = ServerStatus { uptime_ms, totals, ..ServerStatus::default() };
             let status = ClusterStatus { servers: [(server.id, server)].into(), ..ClusterStatus::default() };
-            history.note(u64::from(step) * 5_000, (begin + step * STEP, Arc::new(status)));
+            history.record(u64::from(step) * 5_000, (begin + step * STEP, Arc::new(status)));
             if step == 2 {
                 assert_eq!(
                     history.points.iter().map(|(_, it)| it[0]).collect::<Vec<_>>(),

@@ -31,8 +31,8 @@ const DRAINED_MAX: usize = 16;
 /// The time in which a request must be complete, and in which the browser must accept more of the response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the thread closes connections that have lasted too long, and calls [`Pages::round`].
-const ROUND: Duration = Duration::from_secs(1);
+/// How often the thread closes connections that have lasted too long, and calls [`Pages::tick`].
+const TICK: Duration = Duration::from_secs(1);
 
 const LISTENER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
@@ -72,18 +72,18 @@ impl HttpServer {
     /// Returns an error if the operating system cannot wait for connections.
     pub(super) fn serve(mut self, mut pages: Pages) -> io::Result<()> {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
-        let mut next_round = Instant::now();
+        let mut next_tick = Instant::now();
         loop {
             let now = Instant::now();
-            if now >= next_round {
-                next_round = now + ROUND;
+            if now >= next_tick {
+                next_tick = now + TICK;
                 self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
                 // An earlier attempt may have failed because no file descriptor was free. The system does not report
                 // that connection again.
                 self.accept();
-                pages.round();
+                pages.tick();
             }
-            match self.poll.poll(&mut events, Some(next_round - Instant::now())) {
+            match self.poll.poll(&mut events, Some(next_tick - Instant::now())) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
                 _ => {}
             }
@@ -91,7 +91,7 @@ impl HttpServer {
                 match event.token() {
                     WAKER => return Ok(()),
                     LISTENER => self.accept(),
-                    Token(number) => self.attend(number, &mut pages),
+                    Token(number) => self.handle(number, &mut pages),
                 }
             }
         }
@@ -113,10 +113,10 @@ impl HttpServer {
     }
 
     /// Continues a connection as far as possible without blocking. An error closes only this connection.
-    fn attend(&mut self, number: usize, pages: &mut Pages) {
+    fn handle(&mut self, number: usize, pages: &mut Pages) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
-        match connection.go_on(pages) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.attend(number, pages),
+        match connection.poll(pages) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => self.handle(number, pages),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Ok(()) | Err(_) => drop(self.connections.remove(&number)),
         }
@@ -126,7 +126,7 @@ impl HttpServer {
 impl Connection {
     /// Continues the connection. Returns when it has ended, or returns an error if it would have to block, or a signal has
     /// interrupted it. The next call continues where this one has stopped.
-    fn go_on(&mut self, pages: &mut Pages) -> io::Result<()> {
+    fn poll(&mut self, pages: &mut Pages) -> io::Result<()> {
         let mut piece = [0; 2 << 10];
         while self.response.is_none() {
             let length = self.stream.read(&mut piece)?;

@@ -23,7 +23,7 @@ use mio::Waker;
 use slog::{Logger, error, warn};
 
 use self::{http_server::HttpServer, pages::Pages};
-use crate::cluster::Cluster;
+use crate::cluster::ClusterAgent;
 
 /// A running dashboard. Dropping it stops it.
 pub(crate) struct Dashboard {
@@ -33,7 +33,11 @@ pub(crate) struct Dashboard {
 }
 
 impl Dashboard {
-    pub(crate) fn start(listener: TcpListener, cluster: Arc<Cluster>, logger: Logger) -> io::Result<Self> {
+    pub(crate) fn start(
+        listener: TcpListener,
+        cluster: Arc<ClusterAgent>,
+        logger: Logger,
+    ) -> io::Result<Self> {
         let address = listener.local_addr()?;
         if !address.ip().to_canonical().is_loopback() {
             warn!(

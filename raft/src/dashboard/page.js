@@ -102,7 +102,7 @@ function showGroups(view) {
 
 const FILTERS = {
   all: () => true,
-  trouble: (event) => ["warning", "error", "resolved"].includes(event.kind),
+  warnings: (event) => ["warning", "error", "resolved"].includes(event.kind),
   change: (event) => ["election", "follow", "membership", "start"].includes(event.kind),
 };
 

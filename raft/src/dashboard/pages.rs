@@ -16,7 +16,7 @@ use super::{
     view::{self, View},
 };
 use crate::{
-    cluster::Cluster,
+    cluster::ClusterAgent,
     env::{Instant, random_u64, unix_millis},
     health::Condition,
     metrics,
@@ -34,20 +34,20 @@ const FRESH: Duration = Duration::from_millis(900);
 
 /// Serves all pages.
 pub(super) struct Pages {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     history: History,
     /// The last contents of the page, and when they were computed.
-    shown: Option<(Instant, Bytes)>,
+    view_json: Option<(Instant, Bytes)>,
 }
 
 impl Pages {
-    pub(super) fn new(cluster: Arc<Cluster>) -> Self {
+    pub(super) fn new(cluster: Arc<ClusterAgent>) -> Self {
         cluster.observe();
-        Self { cluster, history: History::default(), shown: None }
+        Self { cluster, history: History::default(), view_json: None }
     }
 
-    pub(super) fn round(&mut self) {
-        self.cluster.observed().into_iter().for_each(|observed| self.history.note(unix_millis(), observed));
+    pub(super) fn tick(&mut self) {
+        self.cluster.observed().into_iter().for_each(|observed| self.history.record(unix_millis(), observed));
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
@@ -73,7 +73,7 @@ impl Pages {
         }
         match request.path.as_str() {
             "/" => page(),
-            "/view.json" => json(self.shown()),
+            "/view.json" => json(self.view_json()),
             "/status.json" => {
                 json(serde_json::to_vec(&view::status(&self.cluster)).unwrap_or_default().into())
             }
@@ -88,13 +88,13 @@ impl Pages {
         }
     }
 
-    fn shown(&mut self) -> Bytes {
-        self.shown.take_if(|(since, _)| since.elapsed() >= FRESH);
-        let (_, shown) = self.shown.get_or_insert_with(|| {
+    fn view_json(&mut self) -> Bytes {
+        self.view_json.take_if(|(since, _)| since.elapsed() >= FRESH);
+        let (_, view_json) = self.view_json.get_or_insert_with(|| {
             let json = serde_json::to_vec(&View::of(&self.cluster, &self.history)).unwrap_or_default();
             (Instant::now(), json.into())
         });
-        shown.clone()
+        view_json.clone()
     }
 
     /// Returns whether it is safe to show the page under this host name.

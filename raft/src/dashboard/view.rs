@@ -11,7 +11,7 @@ use super::history::{History, Point};
 use crate::{
     NodeId,
     admin::{ClusterStatus, Event, GroupStatus, ServerStatus},
-    cluster::Cluster,
+    cluster::ClusterAgent,
     env::unix_millis,
     group::GroupId,
 };
@@ -44,7 +44,7 @@ pub(super) struct View<'a> {
 }
 
 /// Returns the last status of the cluster. In the first seconds, that has only this server.
-pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
+pub(super) fn status(cluster: &ClusterAgent) -> ClusterStatus {
     let alone = || {
         let own = cluster.server_status();
         ClusterStatus::of(BTreeMap::from([(own.address.clone(), Ok(own))]))
@@ -53,7 +53,7 @@ pub(super) fn status(cluster: &Cluster) -> ClusterStatus {
 }
 
 impl<'a> View<'a> {
-    pub(super) fn of(cluster: &Cluster, history: &'a History) -> Self {
+    pub(super) fn of(cluster: &ClusterAgent, history: &'a History) -> Self {
         let (mut status, mut groups) = (status(cluster), cluster.group_statuses(GroupId::MAIN, usize::MAX));
         let (events, group_count, summary) =
             (take_events(status.servers.values_mut()), groups.len(), status.health.to_string());

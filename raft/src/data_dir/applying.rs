@@ -7,8 +7,8 @@
 //! overflow, or by a panic with `panic = "abort"`.
 //!
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
-//! its start. Only during that time does a replica write its [`Mark`] into the file. It does not sync the file, because the
-//! operating system keeps what a process has written. After a start that finds any mark, the marks name single calls.
+//! its start. Only during that time does a replica write its [`Marker`] into the file. It does not sync the file, because the
+//! operating system keeps what a process has written. After a start that finds any marker, the markers name single calls.
 //!
 //! A call during which the process has ended is a **suspect** until it returns. One end is not enough to blame it, because the
 //! process may have been killed, or ended by a call of another group. After the second, the call is refused.
@@ -48,9 +48,9 @@ pub(crate) struct Call {
     pub(crate) method: Method,
 }
 
-/// What a replica is doing. If a start finds a mark, the process has ended during that.
+/// What a replica is doing. If a start finds a marker, the process has ended during that.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Mark {
+enum Marker {
     /// It applies a batch. This costs two writes for each batch.
     Batch,
     /// It makes this call. This costs a write for each call.
@@ -64,13 +64,13 @@ struct Record {
     position: u64,
     /// The last entry that the replica had applied when it was stopped.
     applied: u64,
-    mark: Option<Mark>,
+    marker: Option<Marker>,
     /// The suspects, each as often as the process has ended during it.
     suspects: Vec<Call>,
 }
 
 /// The file `applying`.
-pub(crate) struct Applying {
+pub(crate) struct ApplyingFile {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
     records: Mutex<BTreeMap<GroupId, Record>>,
@@ -78,25 +78,25 @@ pub(crate) struct Applying {
     free: Mutex<Vec<u64>>,
     /// The position after the last record.
     end: AtomicU64,
-    /// Whether the last run has ended while a replica had a mark.
+    /// Whether the last run has ended while a replica had a marker.
     was_aborted: bool,
 }
 
-/// Writes the marks of one replica.
-pub(crate) struct AbortTracker {
-    applying: Arc<Applying>,
+/// Writes the markers of one replica.
+pub(crate) struct CrashLoopDetector {
+    applying: Arc<ApplyingFile>,
     group: GroupId,
     /// The last entry that the log had at the start.
     pub(crate) until: u64,
     /// The suspects at the start.
     suspects: Vec<Call>,
     /// What the file says now.
-    written: Option<Mark>,
+    written: Option<Marker>,
 }
 
 impl Record {
     fn on_start(&mut self, was_aborted: bool) {
-        if let Some(Mark::Call(call)) = self.mark.take() {
+        if let Some(Marker::Call(call)) = self.marker.take() {
             self.suspects.insert(0, call);
         }
         // The program may have been corrected, so a refused call gets another try. After an abort it must not get one, or the
@@ -105,25 +105,26 @@ impl Record {
     }
 }
 
-impl Applying {
+impl ApplyingFile {
     /// Reads what the replicas have done before this start.
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         let bytes = atomic_file::read(&*files, &path).unwrap_or_else(|error| {
             if is_damage(&error) {
-                // A page that cannot be read cannot be written in parts either, so only a new file can hold marks.
+                // A page that cannot be read cannot be written in parts either, so only a new file can hold markers.
                 let _removed = files.remove(&path);
             }
             Vec::new()
         });
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
-            let (group, applied, mark, suspects) = codec::decode(value.get(..usize::from(*length))?).ok()?;
-            Some((group, Record { position, applied, mark, suspects }))
+            let (group, applied, marker, suspects) =
+                codec::decode(value.get(..usize::from(*length))?).ok()?;
+            Some((group, Record { position, applied, marker, suspects }))
         });
         let end = AtomicU64::new((bytes.len() / RECORD_BYTES) as u64);
         let records: BTreeMap<_, _> = records.collect();
-        let was_aborted = records.values().any(|record| record.mark.is_some());
-        let marked = records.iter().filter(|(_, it)| it.mark.is_some() || !it.suspects.is_empty());
+        let was_aborted = records.values().any(|record| record.marker.is_some());
+        let marked = records.iter().filter(|(_, it)| it.marker.is_some() || !it.suspects.is_empty());
         let marked: Vec<_> = marked.map(|(group, _)| *group).collect();
         let applying =
             Self { records: Mutex::new(records), free: Mutex::default(), end, files, path, was_aborted };
@@ -133,10 +134,10 @@ impl Applying {
         applying
     }
 
-    /// Returns the tracker for a replica that starts with a log up to `until`.
-    pub(crate) fn track(self: &Arc<Self>, group: GroupId, until: u64) -> AbortTracker {
+    /// Returns the detector for a replica that starts with a log up to `until`.
+    pub(crate) fn detector(self: &Arc<Self>, group: GroupId, until: u64) -> CrashLoopDetector {
         let suspects = self.records.lock().get(&group).map(|it| it.suspects.clone()).unwrap_or_default();
-        AbortTracker { applying: Arc::clone(self), group, until, suspects, written: None }
+        CrashLoopDetector { applying: Arc::clone(self), group, until, suspects, written: None }
     }
 
     /// Returns the last entry that the group's replica had applied when it was stopped, or 0.
@@ -161,7 +162,7 @@ impl Applying {
 
     /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
-        let Record { position, applied, mark, suspects } = {
+        let Record { position, applied, marker, suspects } = {
             let position =
                 || self.free.lock().pop().unwrap_or_else(|| self.end.fetch_add(1, Ordering::Relaxed));
             let new = || Record { position: position(), ..Record::default() };
@@ -170,7 +171,7 @@ impl Applying {
             change(record);
             record.clone()
         };
-        let mut value = codec::encode(&(group, applied, mark, suspects)).to_vec();
+        let mut value = codec::encode(&(group, applied, marker, suspects)).to_vec();
         value.insert(0, u8::try_from(value.len()).unwrap_or_default());
         value.resize(RECORD_BYTES - size_of::<u32>(), 0);
         // Another replica may create the file at the same moment.
@@ -183,12 +184,12 @@ impl Applying {
     }
 }
 
-impl AbortTracker {
+impl CrashLoopDetector {
     /// Records that `call` begins. Returns `false` instead if the process has ended during this call twice.
     pub(crate) fn begin(&mut self, call: Call) -> bool {
         let is_allowed = self.suspects.iter().filter(|it| **it == call).count() < 2;
         let names_calls = self.applying.was_aborted || !self.suspects.is_empty();
-        self.set(is_allowed.then_some(if names_calls { Mark::Call(call) } else { Mark::Batch }));
+        self.set(is_allowed.then_some(if names_calls { Marker::Call(call) } else { Marker::Batch }));
         is_allowed
     }
 
@@ -197,14 +198,14 @@ impl AbortTracker {
         self.set(None);
     }
 
-    fn set(&mut self, mark: Option<Mark>) {
-        if mem::replace(&mut self.written, mark) == mark {
+    fn set(&mut self, marker: Option<Marker>) {
+        if mem::replace(&mut self.written, marker) == marker {
             return;
         }
-        // Without a sync, a power failure could bring back a mark that makes the next start refuse a call.
-        let syncs = mark.is_none() && !self.suspects.is_empty();
+        // Without a sync, a power failure could bring back a marker that makes the next start refuse a call.
+        let syncs = marker.is_none() && !self.suspects.is_empty();
         let _written = self.applying.write(self.group, syncs, |record| {
-            if let Some(Mark::Call(returned)) = mem::replace(&mut record.mark, mark) {
+            if let Some(Marker::Call(returned)) = mem::replace(&mut record.marker, marker) {
                 record.suspects.retain(|it| *it != returned && it.index >= returned.index);
             }
         });
@@ -221,19 +222,19 @@ mod tests {
     /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
     /// group. Returns the entry that was refused, if any.
     fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
-        let applying = Arc::new(Applying::open(env::file_system(), directory.join("applying")));
+        let applying = Arc::new(ApplyingFile::open(env::file_system(), directory.join("applying")));
         for group in [GroupId::MAIN, GroupId(u32::MAX)] {
-            let mut tracker = applying.track(group, 10);
+            let mut detector = applying.detector(group, 10);
             for index in 1..=10 {
-                if !tracker.begin(Call { index, method: Method::Apply }) {
-                    tracker.end_batch();
+                if !detector.begin(Call { index, method: Method::Apply }) {
+                    detector.end_batch();
                     return Some(index);
                 }
                 if group != GroupId::MAIN && ends_at == Some(index) {
                     return None;
                 }
             }
-            tracker.end_batch();
+            detector.end_batch();
         }
         None
     }
@@ -261,13 +262,13 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let stays_up = |start: u32| {
                 let applying =
-                    Arc::new(Applying::open(env::file_system(), directory.path().join("applying")));
+                    Arc::new(ApplyingFile::open(env::file_system(), directory.path().join("applying")));
                 let first = winners >> start & 1;
-                let mut trackers = [first, 1 - first].map(|it| applying.track(GroupId(it + 1), 9));
+                let mut detectors = [first, 1 - first].map(|it| applying.detector(GroupId(it + 1), 9));
                 let call = |index| Call { index, method: Method::Apply };
                 // The slower group is interrupted at an earlier call.
-                assert!((1..=1 + u64::from(start % 3)).all(|index| trackers[1].begin(call(index))));
-                trackers.iter_mut().all(|tracker| !(1..=5).all(|index| tracker.begin(call(index))))
+                assert!((1..=1 + u64::from(start % 3)).all(|index| detectors[1].begin(call(index))));
+                detectors.iter_mut().all(|detector| !(1..=5).all(|index| detector.begin(call(index))))
             };
             assert_eq!((0..6).position(stays_up), Some(5), "{winners:b}");
         }
@@ -276,7 +277,7 @@ mod tests {
     #[test]
     fn the_applied_index_only_grows() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Applying::open(env::file_system(), directory.path().join("applying"));
+        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying"));
         [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
         run(directory.path(), None);
         assert_eq!(open().applied_before(GroupId::MAIN), 9);
@@ -293,7 +294,7 @@ mod tests {
     #[test]
     fn the_file_does_not_grow_while_groups_come_and_go() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || Applying::open(env::file_system(), directory.path().join("applying"));
+        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying"));
         open().on_stopped(GroupId::MAIN, 7);
         for group in 2..20 {
             let applying = open();

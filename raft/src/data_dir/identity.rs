@@ -8,7 +8,7 @@ use super::meta_file;
 use crate::{
     env,
     log::FileSystem,
-    metadata::{Admission, InitialMembers},
+    metadata::{InitialMembers, MemberInfo},
 };
 
 /// The content of the file `identity`.
@@ -16,7 +16,7 @@ use crate::{
 pub(crate) struct IdentityFile {
     /// A random number that was chosen when the directory was first used. If a server has another number than before,
     /// it has lost its data.
-    pub(crate) store: u64,
+    pub(crate) dir_id: u64,
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,
     pub(crate) stage: Stage,
@@ -28,10 +28,10 @@ pub(crate) enum Stage {
     /// It does not belong to a cluster, and has not committed itself to one.
     New,
     /// It has committed itself to create this cluster, and no other.
-    Bound(InitialMembers),
+    Prepared(InitialMembers),
     /// It belongs to a cluster.
     Member {
-        admission: Admission,
+        info: MemberInfo,
         /// The id of its log. `None` until the log was created.
         log: Option<u64>,
     },
@@ -42,7 +42,7 @@ pub(crate) enum Stage {
 impl IdentityFile {
     /// Returns the identity of a new directory.
     pub(super) fn new() -> Self {
-        Self { store: env::random_u64(), created_ms: env::unix_millis(), stage: Stage::New }
+        Self { dir_id: env::random_u64(), created_ms: env::unix_millis(), stage: Stage::New }
     }
 
     pub(super) fn write(&self, files: &dyn FileSystem, directory: &Path) -> io::Result<()> {

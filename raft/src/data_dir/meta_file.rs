@@ -12,7 +12,7 @@ use crate::{
     env::OpenMode,
     error::ServerError,
     log::FileSystem,
-    util::{atomic_file, codec, resource_errors::is_shortage},
+    util::{atomic_file, codec, resource_errors::is_exhausted},
 };
 
 const PAGE: usize = 4096;
@@ -70,7 +70,7 @@ fn copies(files: &dyn FileSystem, path: &Path) -> io::Result<[Option<Vec<u8>>; 2
             .map(<[u8]>::to_vec))
     };
     match [read(0), read(half)] {
-        [Err(error), _] | [_, Err(error)] if is_shortage(&error) => Err(error),
+        [Err(error), _] | [_, Err(error)] if is_exhausted(&error) => Err(error),
         [Err(error), Err(_)] => Err(error),
         copies => Ok(copies.map(|copy| copy.ok().flatten())),
     }

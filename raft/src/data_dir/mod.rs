@@ -6,7 +6,7 @@
 //! skips           which commands are skipped, and which such decisions the server awaits
 //! applying        how far the replicas had applied their logs, and in which call the process has ended
 //! restoring       exists until a restore or a recovery has finished this directory
-//! incarnations    the stores that the other servers are known by
+//! incarnations    the directory ids of the other servers
 //! arriving/       snapshots that are being received
 //! states/         states that are durable by themselves
 //! log/            the log of all groups
@@ -31,7 +31,7 @@ use slog::{Logger, warn};
 pub(crate) use self::predecessor::example;
 pub use self::restored::RecoveryError;
 pub(crate) use self::{
-    applying::{AbortTracker, Applying, Call},
+    applying::{ApplyingFile, Call, CrashLoopDetector},
     identity::{IdentityFile, Stage},
     predecessor::{Predecessor, changed_membership, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,
@@ -150,9 +150,9 @@ impl DataDir {
 
     /// Checks that the opened log is the one that the server had before, or stores its id if the log is new.
     pub(crate) fn check_log(&mut self, opened: u64) -> Result<(), ServerError> {
-        let Stage::Member { admission, log } = self.identity.stage.clone() else { return Ok(()) };
+        let Stage::Member { info, log } = self.identity.stage.clone() else { return Ok(()) };
         match log {
-            None => self.set_stage(Stage::Member { admission, log: Some(opened) }),
+            None => self.set_stage(Stage::Member { info, log: Some(opened) }),
             Some(log) if log != opened => Err(ServerError::Damaged(format!(
                 "the log in {} is not the one that this server had: its data are lost",
                 self.join("log").display()

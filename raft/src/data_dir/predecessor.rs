@@ -6,7 +6,7 @@ use std::io::Read;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    consensus::{ConfChange, Entry, EntryKind, Membership, SnapshotWriter},
+    consensus::{ConfChange, Entry, EntryKind, Membership, WriteSnapshotFn},
     metadata::{ClusterMetadata, MetadataCommand},
     node::RestoreError,
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
@@ -18,7 +18,7 @@ use crate::{
 pub(crate) struct Predecessor {
     /// The id of the old cluster.
     pub(crate) cluster: u64,
-    /// A free node id. None of the old servers ever had this id or a greater one.
+    /// A node id above all in the restored metadata. A server that joined the old cluster after a backup may have had it.
     pub(crate) free_node: u64,
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<M
 
 /// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial state of the program. If
 /// entries follow, `system` must be the one with which they were first applied.
-pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> SnapshotWriter {
+pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> WriteSnapshotFn {
     let state = metadata.map(codec::encode).unwrap_or_default();
     Box::new(move |output| {
         SnapshotHeader { system, sessions: StoredSessions::default() }.write(output)?;
@@ -57,7 +57,7 @@ pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMet
 pub(crate) fn example(servers: u64, group: &str) -> (crate::metadata::InitialMembers, ClusterMetadata) {
     use crate::metadata::{GroupChange, InitialMember};
 
-    let member = |number| InitialMember { address: format!("{number}:1"), store: number, created_ms: 1 };
+    let member = |number| InitialMember { address: format!("{number}:1"), dir_id: number, created_ms: 1 };
     let initial = crate::metadata::InitialMembers::new((1..=servers).map(member)).unwrap();
     let mut metadata = ClusterMetadata::new(&initial);
     let create = GroupChange::Create {

@@ -4,13 +4,13 @@
 //! A restored cluster begins with one server, and the others join it with empty directories. This module creates the
 //! directory of that first server, without running it. Each group begins with a snapshot, which entries may follow, and
 //! has one replica. The last entries are commands that turn the replicated state of the predecessor into that of the
-//! restored cluster ([`Supersede`]).
+//! restored cluster ([`ForceNewCluster`]).
 //!
-//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that no server of
-//! the predecessor ever had, so that neither servers nor replicas can be mistaken for earlier ones. It stores the ids
+//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that the restored
+//! metadata have never used, so that its replicas cannot be mistaken for earlier ones. It stores the ids
 //! of its predecessors. If one of their servers connects, that server is told why it is refused.
 //!
-//! **No id is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
+//! **No id of a group is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
 //! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
 //!
 //! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
@@ -37,7 +37,7 @@ use crate::{
     group::GroupId,
     log::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode},
     logging,
-    metadata::{Admission, InitialMember, InitialMembers, MetadataCommand, Supersede},
+    metadata::{ForceNewCluster, InitialMember, InitialMembers, MemberInfo, MetadataCommand},
     sessions::{SessionCommand, SystemCommand, SystemState},
 };
 
@@ -120,8 +120,8 @@ impl RestoredCluster {
 
     /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
     /// `identity`. Groups that were not added are removed, except that the main group begins again.
-    pub(crate) fn finish(mut self) -> Result<Admission, RecoveryError> {
-        let IdentityFile { store, created_ms: clock_ms, .. } = IdentityFile::new();
+    pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
+        let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
         let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
         if !self.groups.contains_key(&GroupId::MAIN) {
             let empty = initial_snapshot(SystemState::new(0, 1), None);
@@ -130,18 +130,19 @@ impl RestoredCluster {
         let named: Vec<_> = self.groups.keys().copied().filter(|group| *group > GroupId::MAIN).collect();
         let runs = named.chunk_by(|group, next| group.0 + 1 == next.0);
         let groups = runs.map(|run| (run[0], run[run.len() - 1])).collect();
-        let supersede = MetadataCommand::Supersede(Supersede { predecessor, node, store, clock_ms, groups });
+        let force =
+            MetadataCommand::ForceNewCluster(ForceNewCluster { predecessor, node, dir_id, clock_ms, groups });
         let begin_epoch = SystemCommand::BeginEpoch(clock_ms).encode_plain();
         for (group, mut replica) in self.groups {
-            let command = if group == GroupId::METADATA { supersede.encode() } else { begin_epoch.clone() };
+            let command = if group == GroupId::METADATA { force.encode() } else { begin_epoch.clone() };
             let id = EntryId { index: replica.last.index.next(), ..replica.last };
             replica.append(vec![Entry::command(id, command)])?;
         }
-        let member = InitialMember { address: String::new(), store, created_ms: clock_ms };
-        let admission = Admission::of_initial_member(InitialMembers::single(NodeId(node), member), store);
-        let stage = Stage::Member { admission: admission.clone(), log: Some(self.log.incarnation()) };
+        let member = InitialMember { address: String::new(), dir_id, created_ms: clock_ms };
+        let info = MemberInfo::of_initial_member(InitialMembers::single(NodeId(node), member), dir_id);
+        let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
         let (files, failed) = (&*file_system(), RecoveryError::io("write to", &self.path));
-        IdentityFile { store, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
+        IdentityFile { dir_id, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
         files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         // Also sync the directory of the states outside the log, because no other step has made it durable.
         let states = self.path.join("states");
@@ -150,7 +151,7 @@ impl RestoredCluster {
         }
         sync_directories_above(files, &self.path)
             .map_err(|(path, source)| RecoveryError::io("write to", &path)(source))?;
-        Ok(admission)
+        Ok(info)
     }
 }
 

@@ -30,18 +30,18 @@ pub(crate) struct ClusterMetadata {
 pub(crate) enum MetadataCommand {
     Members(MemberChange),
     Groups(GroupChange),
-    Supersede(Supersede),
+    ForceNewCluster(ForceNewCluster),
 }
 
 /// Turns the metadata of a cluster into those of the cluster that is restored from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Supersede {
+pub(crate) struct ForceNewCluster {
     /// The id of the old cluster.
     pub(crate) predecessor: u64,
     /// The node id of the first server.
     pub(crate) node: u64,
     /// The random number that identifies its data directory.
-    pub(crate) store: u64,
+    pub(crate) dir_id: u64,
     /// The time of the command in milliseconds since 1970. The epochs of new groups begin with it.
     pub(crate) clock_ms: u64,
     /// The groups that continue, as ranges of ids, each with its first and its last id. All other groups are removed.
@@ -85,12 +85,13 @@ impl ClusterMetadata {
         let before = self.members.servers();
         match command {
             MetadataCommand::Members(change) => {
-                let down =
-                    if let MemberChange::Dismiss { down, .. } | MemberChange::Demote { down, .. } = &change {
-                        down.clone()
-                    } else {
-                        BTreeSet::new()
-                    };
+                let down = if let MemberChange::Decommission { down, .. }
+                | MemberChange::Demote { down, .. } = &change
+                {
+                    down.clone()
+                } else {
+                    BTreeSet::new()
+                };
                 let (reply, now) = (self.members.apply(change), self.members.servers());
                 let changed = if now == before { Vec::new() } else { self.groups.adapt(&now, &down) };
                 (MetadataReply::Members(reply), changed)
@@ -102,10 +103,10 @@ impl ClusterMetadata {
                 let (reply, changed) = self.groups.apply(change, &before, version_on);
                 (MetadataReply::Groups(reply), changed.into_iter().collect())
             }
-            MetadataCommand::Supersede(command) => {
-                self.members.supersede(command.node, command.store);
+            MetadataCommand::ForceNewCluster(command) => {
+                self.members.force_new_cluster(command.node, command.dir_id);
                 self.predecessors.insert(command.predecessor);
-                (MetadataReply::Done, self.groups.supersede(&command))
+                (MetadataReply::Done, self.groups.force_new_cluster(&command))
             }
         }
     }

@@ -16,7 +16,8 @@ pub(crate) struct InitialMember {
     /// The address at which the others reach it.
     pub(crate) address: String,
     /// The random number that was chosen when its directory was first used.
-    pub(crate) store: u64,
+    #[serde(rename = "store")]
+    pub(crate) dir_id: u64,
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,
 }
@@ -73,9 +74,9 @@ impl InitialMembers {
         self.members.iter().map(|member| member.created_ms).max().unwrap_or_default()
     }
 
-    /// Returns the node id of the server with this store.
-    pub(crate) fn node_of(&self, store: u64) -> Option<NodeId> {
-        self.nodes().find(|(_, member)| member.store == store).map(|(node, _)| node)
+    /// Returns the node id of the server with this directory id.
+    pub(crate) fn node_of(&self, dir_id: u64) -> Option<NodeId> {
+        self.nodes().find(|(_, member)| member.dir_id == dir_id).map(|(node, _)| node)
     }
 
     /// Returns the member at this address.
@@ -86,7 +87,7 @@ impl InitialMembers {
 
 /// The information with which a server starts as a member of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Admission {
+pub(crate) struct MemberInfo {
     pub(crate) node: u64,
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
@@ -95,11 +96,11 @@ pub(crate) struct Admission {
     pub(crate) skipped: BTreeSet<u64>,
 }
 
-impl Admission {
-    /// Returns the information for the initial member with this store.
-    pub(crate) fn of_initial_member(initial_members: InitialMembers, store: u64) -> Self {
+impl MemberInfo {
+    /// Returns the information for the initial member with this directory id.
+    pub(crate) fn of_initial_member(initial_members: InitialMembers, dir_id: u64) -> Self {
         let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.clone()));
-        let node = initial_members.node_of(store).map_or(0, |node| node.0);
+        let node = initial_members.node_of(dir_id).map_or(0, |node| node.0);
         Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct MemberTable {
     next: u64,
     /// The servers by their node ids.
     members: BTreeMap<u64, Member>,
-    /// The node ids of the removed servers by their stores. If such a server returns, it is told that it was removed.
+    /// The node ids of the removed servers by their directory ids. If such a server returns, it is told that it was removed.
     removed: BTreeMap<u64, u64>,
 }
 
@@ -27,8 +27,8 @@ pub(crate) struct MemberTable {
 pub(crate) struct Member {
     /// The address that it has registered last. Empty if it has none, or if another server has registered it since.
     pub(crate) address: String,
-    /// The random number that identifies its data directory.
-    pub(crate) store: u64,
+    /// The directory id: the random number that identifies its data directory.
+    pub(crate) dir_id: u64,
     pub(crate) state: MemberState,
     /// Its desired role: whether it is a read replica, which has no vote in any group.
     pub(crate) is_learner: bool,
@@ -51,7 +51,7 @@ pub(crate) enum MemberState {
     /// It is being promoted or demoted, and the group of the metadata may still have it in the other role.
     Changing,
     /// It has its role in the group of the metadata. Each other group follows by itself.
-    Settled,
+    Active,
     /// It is being removed.
     Leaving,
 }
@@ -60,7 +60,7 @@ pub(crate) enum MemberState {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct NewMember {
     pub(crate) address: String,
-    pub(crate) store: u64,
+    pub(crate) dir_id: u64,
     /// If another server is listed at the address, its data are lost, and it is to be removed.
     pub(crate) takes_over: bool,
     /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one instead.
@@ -70,17 +70,17 @@ pub(crate) struct NewMember {
 /// A command that changes the table. Repeating a command has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberChange {
-    /// Adds a server with a new node id. If its store is already listed, updates its address, since the server may have
+    /// Adds a server with a new node id. If its directory id is already listed, updates its address, since the server may have
     /// moved.
     Register(NewMember),
     /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the one that it
     /// replaces.
-    Settle { node: u64, generation: u64 },
+    MarkConverged { node: u64, generation: u64 },
     /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
     /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
-    Dismiss { node: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
+    Decommission { node: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
     /// Deletes this node from the table, after it was removed from Raft's membership.
-    Forget(u64),
+    Remove(u64),
     /// Begins to remove this node, unless it has joined meanwhile.
     CancelJoin(u64),
     /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its role when it
@@ -89,7 +89,7 @@ pub(crate) enum MemberChange {
     /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the command that
     /// arrives late does not undo a later change.
     Promote { node: u64, generation: u64 },
-    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Dismiss`](Self::Dismiss).
+    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Decommission`](Self::Decommission).
     Demote { node: u64, generation: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
     /// Records the [versions](Member::versions) that the program of this node supports.
     ReportVersions { node: u64, versions: BTreeMap<String, u32> },
@@ -104,7 +104,7 @@ pub(crate) enum MemberReply {
     Registered { node: u64 },
     /// The server with this node id is listed at the address.
     AddressTaken { by: u64 },
-    /// The server with this store was removed from the cluster.
+    /// The server with this directory id was removed from the cluster.
     WasRemoved { node: u64 },
     /// No server has this node id. For a change of its role, the server may also be joining or leaving.
     NotListed,
@@ -116,19 +116,19 @@ pub(crate) enum MemberReply {
 
 impl NewMember {
     /// Returns a server that joins as a voter, and takes no other one's place.
-    pub(crate) fn new(address: &str, store: u64) -> Self {
-        Self { address: address.to_owned(), store, takes_over: false, is_learner: false }
+    pub(crate) fn new(address: &str, dir_id: u64) -> Self {
+        Self { address: address.to_owned(), dir_id, takes_over: false, is_learner: false }
     }
 }
 
 impl Member {
-    fn new(address: String, store: u64, state: MemberState) -> Self {
-        Self { address, store, state, ..Self::default() }
+    fn new(address: String, dir_id: u64, state: MemberState) -> Self {
+        Self { address, dir_id, state, ..Self::default() }
     }
 
     /// Returns whether it is a voter that is not being removed or demoted.
     pub(crate) fn is_voter(&self) -> bool {
-        self.state == MemberState::Settled && !self.is_learner
+        self.state == MemberState::Active && !self.is_learner
     }
 
     /// Returns whether it becomes a voter when it has caught up.
@@ -139,7 +139,7 @@ impl Member {
     fn set_role(&mut self, is_learner: bool) {
         if self.is_learner != is_learner {
             (self.is_learner, self.generation) = (is_learner, self.generation + 1);
-            if self.state == MemberState::Settled {
+            if self.state == MemberState::Active {
                 self.state = MemberState::Changing;
             }
         }
@@ -150,7 +150,7 @@ impl MemberTable {
     /// Returns the table with which a cluster begins.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let voter = |(node, member): (NodeId, &InitialMember)| {
-            (node.0, Member::new(member.address.clone(), member.store, MemberState::Settled))
+            (node.0, Member::new(member.address.clone(), member.dir_id, MemberState::Active))
         };
         let members: BTreeMap<_, _> = initial.nodes().map(voter).collect();
         let next = members.keys().next_back().map_or(1, |last| last.saturating_add(1));
@@ -173,9 +173,9 @@ impl MemberTable {
         found.map(|(node, _)| node)
     }
 
-    /// Returns the server whose directory has this store.
-    pub(crate) fn node_of(&self, store: u64) -> Option<NodeId> {
-        self.matching(move |member| member.store == store).next()
+    /// Returns the server whose directory has this id.
+    pub(crate) fn node_of(&self, dir_id: u64) -> Option<NodeId> {
+        self.matching(move |member| member.dir_id == dir_id).next()
     }
 
     /// Returns the servers for which `condition` is true.
@@ -224,18 +224,18 @@ impl MemberTable {
     pub(crate) fn apply(&mut self, change: MemberChange) -> MemberReply {
         match change {
             MemberChange::Register(new_member) => self.register(new_member),
-            MemberChange::Settle { node, generation } => self.settle(node, generation),
-            MemberChange::Dismiss { voters, .. } | MemberChange::Demote { voters, .. }
+            MemberChange::MarkConverged { node, generation } => self.mark_converged(node, generation),
+            MemberChange::Decommission { voters, .. } | MemberChange::Demote { voters, .. }
                 if voters != self.voters() =>
             {
                 MemberReply::VotersChanged
             }
             MemberChange::Promote { node, generation } => self.change_role(node, generation, false),
             MemberChange::Demote { node, generation, .. } => self.change_role(node, generation, true),
-            MemberChange::Dismiss { node, .. } => self.dismiss(node),
-            MemberChange::Forget(node) => {
+            MemberChange::Decommission { node, .. } => self.decommission(node),
+            MemberChange::Remove(node) => {
                 if let Some(member) = self.members.remove(&node) {
-                    self.removed.insert(member.store, node);
+                    self.removed.insert(member.dir_id, node);
                 }
                 MemberReply::Done
             }
@@ -254,19 +254,19 @@ impl MemberTable {
                 MemberReply::Done
             }
             MemberChange::CancelJoin(node) => match self.members.get(&node) {
-                Some(member) if member.state == MemberState::Joining => self.dismiss(node),
+                Some(member) if member.state == MemberState::Joining => self.decommission(node),
                 _ => MemberReply::Done,
             },
         }
     }
 
-    /// Prepares the table for a restored cluster, whose only server has this node id and this store. Marks the servers of
+    /// Prepares the table for a restored cluster, whose only server has this node id and this directory id. Marks the servers of
     /// the old cluster as removed.
-    pub(super) fn supersede(&mut self, node: u64, store: u64) {
+    pub(super) fn force_new_cluster(&mut self, node: u64, dir_id: u64) {
         let gone = std::mem::take(&mut self.members);
-        self.removed.extend(gone.into_iter().map(|(node, member)| (member.store, node)));
+        self.removed.extend(gone.into_iter().map(|(node, member)| (member.dir_id, node)));
         // The server gets its address when it is started.
-        let member = Member::new(String::new(), store, MemberState::Settled);
+        let member = Member::new(String::new(), dir_id, MemberState::Active);
         self.members.insert(node, member);
         self.next = self.next.max(node.saturating_add(1));
     }
@@ -277,12 +277,12 @@ impl MemberTable {
     }
 
     fn register(&mut self, new_member: NewMember) -> MemberReply {
-        let NewMember { address, store, takes_over, mut is_learner } = new_member;
-        if let Some(&node) = self.removed.get(&store) {
+        let NewMember { address, dir_id, takes_over, mut is_learner } = new_member;
+        if let Some(&node) = self.removed.get(&dir_id) {
             return MemberReply::WasRemoved { node };
         }
         // A server that is already listed has its own data, so it replaces no other one.
-        let known = self.node_of(store);
+        let known = self.node_of(dir_id);
         if let Some(NodeId(by)) = self.node_at(&address).filter(|_| known.is_none()) {
             let may_take = takes_over && self.can_leave(by);
             let Some(old) = self.members.get_mut(&by).filter(|_| may_take) else {
@@ -298,18 +298,18 @@ impl MemberTable {
         }
         let node = known.map_or(self.next, |node| node.0);
         self.next = self.next.max(node.saturating_add(1));
-        let new = Member { is_learner, ..Member::new(String::new(), store, MemberState::Joining) };
+        let new = Member { is_learner, ..Member::new(String::new(), dir_id, MemberState::Joining) };
         let member = self.members.entry(node).or_insert(new);
         (member.address, member.is_lost) = (address, false);
         MemberReply::Registered { node }
     }
 
-    fn settle(&mut self, node: u64, generation: u64) -> MemberReply {
+    fn mark_converged(&mut self, node: u64, generation: u64) -> MemberReply {
         let Some(member) = self.members.get_mut(&node) else { return MemberReply::NotListed };
         if member.state != MemberState::Leaving && member.generation == generation {
-            member.state = MemberState::Settled;
+            member.state = MemberState::Active;
             if let Some(old) = member.replaces.take() {
-                self.dismiss(old);
+                self.decommission(old);
             }
         }
         MemberReply::Done
@@ -317,8 +317,8 @@ impl MemberTable {
 
     fn change_role(&mut self, node: u64, generation: u64, is_learner: bool) -> MemberReply {
         match self.members.get(&node).map(|member| (member.state, member.generation)) {
-            Some((MemberState::Settled | MemberState::Changing, current)) if current == generation => {}
-            Some((MemberState::Settled | MemberState::Changing, _)) => return MemberReply::Done,
+            Some((MemberState::Active | MemberState::Changing, current)) if current == generation => {}
+            Some((MemberState::Active | MemberState::Changing, _)) => return MemberReply::Done,
             Some((MemberState::Joining | MemberState::Leaving, _)) | None => return MemberReply::NotListed,
         }
         if is_learner && !self.can_leave(node) {
@@ -333,7 +333,7 @@ impl MemberTable {
         MemberReply::Done
     }
 
-    fn dismiss(&mut self, node: u64) -> MemberReply {
+    fn decommission(&mut self, node: u64) -> MemberReply {
         if self.was_removed(NodeId(node)) {
             return MemberReply::Done;
         }

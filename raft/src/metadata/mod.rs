@@ -12,8 +12,8 @@ mod members;
 mod placement;
 
 pub(crate) use self::{
-    cluster::{ClusterMetadata, MetadataCommand, MetadataReply, Supersede},
-    initial_members::{Admission, InitialMember, InitialMembers},
+    cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
+    initial_members::{InitialMember, InitialMembers, MemberInfo},
     members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement, Skip},
 };

@@ -4,7 +4,7 @@
 //! server that was down meanwhile cannot mistake the data of the old group for those of the new one.
 //!
 //! Moving a replica only changes the desired members. Until the group's leader reports that it has
-//! [finished](GroupChange::Settle), the replicas that are being removed stay in the table ([`Placement::leaving`]),
+//! [finished](GroupChange::MarkConverged), the replicas that are being removed stay in the table ([`Placement::leaving`]),
 //! because the group may still need them. A server deletes its replica when the table no longer lists it.
 //!
 //! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::group::Placement;
-use super::cluster::Supersede;
+use super::cluster::ForceNewCluster;
 use crate::{
     consensus::NodeId,
     group::{GroupId, replica_on, server_of},
@@ -42,7 +42,7 @@ pub(crate) struct PlacementTable {
     names: BTreeMap<String, GroupId>,
     /// The groups that do not have their desired members yet.
     #[serde(skip)]
-    unsettled: BTreeSet<GroupId>,
+    converging: BTreeSet<GroupId>,
     /// The number of replicas on each server.
     #[serde(skip)]
     loads: BTreeMap<u64, usize>,
@@ -67,7 +67,7 @@ pub(crate) enum GroupChange {
     /// Moves a replica from `old` to `new`.
     Replace { group: GroupId, old: u64, new: u64 },
     /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader sends this.
-    Settle { group: GroupId, generation: u64 },
+    MarkConverged { group: GroupId, generation: u64 },
     /// Skips a command, unless the round or the members of the group have changed.
     Skip(Skip),
     /// Ends this [round](Placement::skip_round) without a skip, unless it has ended already.
@@ -134,7 +134,7 @@ impl PlacementTable {
     /// Returns the table of a new cluster, which has only the main group.
     pub(super) fn new(servers: &PlacementTargets, epoch: u64) -> Self {
         let mut table = Self { last: GroupId::MAIN.0, epoch, ..Self::default() };
-        table.put(GroupId::MAIN, Placement::everywhere(&servers.voters, epoch));
+        table.put(GroupId::MAIN, Placement::of_main_group(&servers.voters, epoch));
         table
     }
 
@@ -174,8 +174,8 @@ impl PlacementTable {
     }
 
     /// The groups that do not have their desired members yet.
-    pub(crate) fn unsettled(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
-        self.unsettled.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
+    pub(crate) fn converging(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
+        self.converging.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
     }
 
     /// Returns whether a group has a replica on the server, or needs one there until its members have changed.
@@ -185,7 +185,7 @@ impl PlacementTable {
 
     /// Describes the groups that have replicas on the server, or need them until their members have changed. `None` if
     /// there are none.
-    pub(crate) fn why_needed(&self, server: NodeId) -> Option<String> {
+    pub(crate) fn removal_blocker(&self, server: NodeId) -> Option<String> {
         let count = self.loads.get(&server.0)?;
         let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
         Some(format!("{count} groups still have replicas on {server}. {}", first.describe_move()))
@@ -211,7 +211,9 @@ impl PlacementTable {
                 let reply = self.replace(group, old, new, &servers.voters);
                 (reply, Some(group).filter(|_| reply == GroupReply::Done))
             }
-            GroupChange::Settle { group, generation } => self.change(group, |it| it.settle(generation)),
+            GroupChange::MarkConverged { group, generation } => {
+                self.change(group, |it| it.mark_converged(generation))
+            }
             GroupChange::Skip(skip) => self.change(skip.group, |it| it.skip(&skip)),
             GroupChange::EndSkipRound { group, round } => {
                 self.change(group, |it| it.skip_round += u64::from(it.skip_round == round))
@@ -299,16 +301,16 @@ impl PlacementTable {
 
     /// Prepares the state for a restored cluster. The groups in `command` continue with one
     /// replica each, and the others are removed. Returns all groups that existed before.
-    pub(super) fn supersede(&mut self, command: &Supersede) -> Vec<GroupId> {
-        let Supersede { node, clock_ms, groups, .. } = command;
+    pub(super) fn force_new_cluster(&mut self, command: &ForceNewCluster) -> Vec<GroupId> {
+        let ForceNewCluster { node, clock_ms, groups, .. } = command;
         let before: Vec<_> = self.groups.keys().copied().collect();
         for group in &before {
-            let goes_on =
+            let is_kept =
                 *group == GroupId::MAIN || groups.iter().any(|(first, last)| (first..=last).contains(&group));
             if let Some(mut placement) = self.take(*group)
-                && goes_on
+                && is_kept
             {
-                placement.begin_again_on(*node);
+                placement.reset_to(*node);
                 self.put(*group, placement);
             }
         }
@@ -336,8 +338,8 @@ impl PlacementTable {
     fn take(&mut self, group: GroupId) -> Option<Placement> {
         let placement = self.groups.remove(&group)?;
         self.names.remove(&placement.name);
-        let was_unsettled = self.unsettled.remove(&group);
-        debug_assert_ne!(was_unsettled, placement.is_settled, "the index of unsettled groups is wrong");
+        let was_converging = self.converging.remove(&group);
+        debug_assert_ne!(was_converging, placement.is_converged, "the index of converging groups is wrong");
         for node in placement.replicas() {
             let server = server_of(node).0;
             let load = self.loads.remove(&server).unwrap_or_default();
@@ -351,8 +353,8 @@ impl PlacementTable {
 
     fn put(&mut self, group: GroupId, placement: Placement) {
         self.names.insert(placement.name.clone(), group);
-        if !placement.is_settled {
-            self.unsettled.insert(group);
+        if !placement.is_converged {
+            self.converging.insert(group);
         }
         for node in placement.replicas() {
             *self.loads.entry(server_of(node).0).or_default() += 1;

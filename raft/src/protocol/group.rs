@@ -17,9 +17,9 @@ pub(crate) enum GroupRequest {
     /// Reads the state. Answered by [`Read`](super::Response::Read). See
     /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
-    /// Asks where the group runs. Every member of the cluster responds at once, with a [`Routing`].
-    Routing,
-    /// Like `Routing`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
+    /// Asks where the group runs. Every member of the cluster responds at once, with a [`Topology`].
+    Topology,
+    /// Like `Topology`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
     /// election, the client learns the result as soon as there is one.
     AwaitLeader,
 }
@@ -62,12 +62,12 @@ pub(crate) fn reply_size(response: Option<&SessionResponse>) -> usize {
 
 /// What a server knows about where a group runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Routing {
+pub(crate) struct Topology {
     /// The addresses of all servers of the cluster.
     pub(crate) members: Vec<String>,
     /// Whether `members` is at least as new as the start of the responding server. Otherwise it is what that server knew
     /// when it was stopped.
-    pub(crate) is_current: bool,
+    pub(crate) has_synced: bool,
     /// The addresses of the servers with a replica of the group.
     pub(crate) replicas: Vec<String>,
     /// The address of the server that leads the group.

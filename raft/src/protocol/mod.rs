@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub(crate) use self::{
     admin::{AdminCommand, AdminRequest, ReplicaDigest, StateHash},
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
-    group::{GroupRequest, Read, ReadResult, Replies, Routing, reply_size},
-    peer::{BootstrapState, Located, LogSummaries, PeerRequest, ReplicaSummary, VersionSupport},
+    group::{GroupRequest, Read, ReadResult, Replies, Topology, reply_size},
+    peer::{AnnounceReply, BootstrapState, LogSummaries, PeerRequest, ReplicaSummary, VersionSupport},
 };
 pub(crate) use crate::sessions::Reply;
 use crate::{group::GroupId, node::RefusalReason, transport::tcp::Role, util::codec};
@@ -51,7 +51,7 @@ pub(crate) enum Response {
         results: Vec<ReadResult>,
         index: u64,
     },
-    Routing(Routing),
+    Topology(Topology),
     /// The request was certainly not executed. `redirect` is the address of a server that may be able to.
     Refused {
         reason: RefusalReason,
@@ -173,7 +173,7 @@ mod tests {
             (read(Read::Query("do".into())).to(GroupId(3)), &[1, 0, 3, 1, 1, 0, 2, b'd', b'o', 0, 0]),
             (read(watch).to(GroupId(3)), &[1, 0, 3, 1, 1, 1, 2, b'd', b'o', 2, b'o', b'k', 0, 0]),
             (read(Read::State).to(GroupId::MAIN), &[1, 0, 1, 1, 1, 2, 0, 0]),
-            (GroupRequest::Routing.to(GroupId::MAIN), &[1, 0, 1, 2]),
+            (GroupRequest::Topology.to(GroupId::MAIN), &[1, 0, 1, 2]),
             (AdminRequest::ServerStatus.into(), &[1, 2, 0]),
             (AdminRequest::Groups { after: GroupId(5) }.into(), &[1, 2, 2, 5]),
         ];

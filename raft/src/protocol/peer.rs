@@ -18,10 +18,10 @@ pub(crate) enum PeerRequest {
     /// Exchanges the states in the bootstrap of a cluster, and the times of the clocks. `from` is the address of the sender.
     /// Returns the same two of the receiver.
     Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
-    /// Registers the sender in the table of members. Returns its `Admission`.
+    /// Registers the sender in the table of members. Returns its `MemberInfo`.
     Join { new_member: NewMember, clock_ms: u64 },
-    /// Tells the address of `server`, the sender. Returns [`Located`], unless the sender was [removed](super::Response::Removed).
-    Locate { server: NodeId, address: String },
+    /// Tells the address of `server`, the sender. Returns [`AnnounceReply`], unless the sender was [removed](super::Response::Removed).
+    Announce { server: NodeId, address: String },
     /// Returns the [`VersionSupport`] for each of these groups.
     Versions(Vec<GroupId>),
     /// A request from a server that has no replica of the group. It is not forwarded again.
@@ -52,7 +52,7 @@ pub(crate) enum PeerRequest {
 }
 
 /// The id of a server, and the addresses that it knows of all servers, including its own.
-pub(crate) type Located = (NodeId, BTreeMap<NodeId, String>);
+pub(crate) type AnnounceReply = (NodeId, BTreeMap<NodeId, String>);
 
 /// The id of a server, what it has of each group (`None` if its replica was removed), and the servers whose data are lost and
 /// whose places new ones have taken.
@@ -73,9 +73,9 @@ pub(crate) struct ReplicaSummary {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum BootstrapState {
     /// It wants to create a cluster of the servers at these addresses, which include its own.
-    Willing { member: InitialMember, addresses: BTreeSet<String>, has_given_up: bool },
+    Proposed { member: InitialMember, addresses: BTreeSet<String>, has_given_up: bool },
     /// It has committed itself to create this cluster, and no other.
-    Bound { members: InitialMembers, has_given_up: bool },
+    Prepared { members: InitialMembers, has_given_up: bool },
     /// This cluster exists, and the server belongs to it.
     Created(InitialMembers),
     /// It is waiting to join an existing cluster.

@@ -45,14 +45,14 @@ fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
         GroupRequest::Propose(commands) if group == GroupId::METADATA => commands
             .0
             .iter()
-            .all(|command| SessionCommand::decode(command) == Ok(SessionCommand::PassTime))
+            .all(|command| SessionCommand::decode(command) == Ok(SessionCommand::AdvanceTime))
             .then_some(Server)?,
         GroupRequest::Read { .. } if group == GroupId::METADATA => return None,
         GroupRequest::Propose(commands) => commands
             .0
             .iter()
             .try_fold(Client, |role, command| Some(role.max(of_session_command(command)?)))?,
-        GroupRequest::Read { .. } | GroupRequest::Routing | GroupRequest::AwaitLeader => Client,
+        GroupRequest::Read { .. } | GroupRequest::Topology | GroupRequest::AwaitLeader => Client,
     })
 }
 
@@ -61,7 +61,7 @@ fn of_session_command(command: &Bytes) -> Option<Role> {
         SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
         // A client cannot use the session of another, because the id contains 64 random bits that it cannot guess.
         SessionCommand::Open { .. } | SessionCommand::Close(_) => Client,
-        SessionCommand::PassTime => Server,
+        SessionCommand::AdvanceTime => Server,
     })
 }
 
@@ -92,6 +92,6 @@ mod tests {
             assert_eq!(request.clone().to(GroupId::MAIN).refusal_for(Client), None);
             assert_eq!(request.to(GroupId::METADATA).required_role(), None);
         }
-        assert_eq!(propose(SessionCommand::PassTime).to(GroupId::METADATA).required_role(), Some(Server));
+        assert_eq!(propose(SessionCommand::AdvanceTime).to(GroupId::METADATA).required_role(), Some(Server));
     }
 }

@@ -11,7 +11,7 @@ use super::{
     plan::{GroupPlan, RecoveryPlan},
 };
 use crate::{
-    consensus::{Entry, EntryId, LogIndex, SnapshotWriter, Storage as _},
+    consensus::{Entry, EntryId, LogIndex, Storage as _, WriteSnapshotFn},
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
@@ -75,7 +75,7 @@ impl RecoveryPlan {
         let parts = |from| survivors[&from].parts(group, &self.reports[from]);
         // The state on disk must not have moved on either.
         parts(from)?;
-        let write: SnapshotWriter = if log.snapshot.is_initial {
+        let write: WriteSnapshotFn = if log.snapshot.is_initial {
             self.initial_snapshot(group)
         } else {
             Export::of(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
@@ -117,7 +117,7 @@ impl RecoveryPlan {
     }
 
     /// Returns a snapshot of the group's initial state.
-    fn initial_snapshot(&self, group: GroupId) -> SnapshotWriter {
+    fn initial_snapshot(&self, group: GroupId) -> WriteSnapshotFn {
         let first = || ClusterMetadata::new(&self.server.initial_members);
         match self.metadata.groups.group(group) {
             Some(placement) => initial_snapshot(SystemState::new(placement.epoch, placement.version), None),

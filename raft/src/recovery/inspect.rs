@@ -48,7 +48,7 @@ pub(super) struct ServerIdentity {
     /// The id of the cluster.
     pub(super) cluster: u64,
     pub(super) node: NodeId,
-    pub(super) store: u64,
+    pub(super) dir_id: u64,
     pub(super) initial_members: InitialMembers,
 }
 
@@ -141,10 +141,10 @@ impl DataDirReport {
             return Err(RecoveryError::NoMember(directory.to_owned()));
         }
         let (server, log, damage) = match meta_file::read(&*files, &directory.join("identity")) {
-            Ok(Some(IdentityFile { stage: Stage::Member { admission, log }, store, .. })) => {
-                let (cluster, node) = (admission.initial_members.cluster(), admission.node());
-                let initial_members = admission.initial_members;
-                (Some(ServerIdentity { cluster, node, store, initial_members }), log, None)
+            Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
+                let (cluster, node) = (info.initial_members.cluster(), info.node());
+                let initial_members = info.initial_members;
+                (Some(ServerIdentity { cluster, node, dir_id, initial_members }), log, None)
             }
             Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
             Ok(None) => {

@@ -131,8 +131,8 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     // Among equals, `max_by_key` returns the last one. Prefer the first.
     let all = (0..sources.len()).rev();
     let committed_id = |log: &LogSummary| (log.commit, known_term(log, log.commit));
-    let witness = all.clone().max_by_key(|at| committed_id(&sources[*at].log))?;
-    let (committed, term) = committed_id(&sources[witness].log);
+    let most_committed = all.clone().max_by_key(|at| committed_id(&sources[*at].log))?;
+    let (committed, term) = committed_id(&sources[most_committed].log);
     let may_have_committed = |log: &LogSummary| {
         log.last >= committed && known_term(log, committed).zip(term).is_none_or(|(own, term)| own == term)
     };
@@ -140,15 +140,15 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     let longest = candidates.clone().map(|at| sources[at].log.last).max().unwrap_or(committed);
     // §5.4.1, as in an election. Damaged entries count, because their indexes and terms are known.
     let last = |at: &usize| EntryId::new(sources[*at].log.last_term(), sources[*at].log.last);
-    let chosen = candidates.max_by_key(last).unwrap_or(witness);
+    let chosen = candidates.max_by_key(last).unwrap_or(most_committed);
     let end = sources[chosen].log.last;
     prove(sources, chosen, end);
-    if sources[witness].proved >= committed {
+    if sources[most_committed].proved >= committed {
         return Some((sources[chosen].from, committed, end));
     }
     // A gap hides whether that log continues the committed entries. So only these can be kept.
-    prove(sources, witness, committed);
-    Some((sources[witness].from, committed, longest))
+    prove(sources, most_committed, committed);
+    Some((sources[most_committed].from, committed, longest))
 }
 
 /// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other sources.

@@ -160,11 +160,11 @@ impl GroupPlan {
 
 /// Checks that the reports are of different servers of the same cluster. Returns the identity of one of them.
 fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
-    let mut stores = BTreeMap::new();
+    let mut dir_ids = BTreeMap::new();
     let mut first: Option<(&DataDirReport, &ServerIdentity)> = None;
     for report in reports {
         let Some(server) = &report.server else { continue };
-        if let Some(other) = stores.insert(server.store, &report.directory) {
+        if let Some(other) = dir_ids.insert(server.dir_id, &report.directory) {
             return Err(RecoveryError::SameServer(other.clone(), report.directory.clone(), server.node));
         }
         let (known, before) = *first.get_or_insert((report, server));

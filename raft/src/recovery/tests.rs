@@ -75,7 +75,7 @@ fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataD
     let initial_members = example(3, "orders").0;
     DataDirReport {
         directory: PathBuf::from(node.to_string()),
-        server: Some(ServerIdentity { cluster: 7, node: NodeId(node), store: node, initial_members }),
+        server: Some(ServerIdentity { cluster: 7, node: NodeId(node), dir_id: node, initial_members }),
         log: Some(node),
         groups: [GroupId::METADATA, GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
         damage: None,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus_client::metrics::counter::Counter;
 
-use crate::metrics::{MetricSource, Page};
+use crate::metrics::{Encoder, MetricSource};
 
 #[derive(Default)]
 pub(crate) struct RepairMetrics {
@@ -16,16 +16,16 @@ pub(crate) struct RepairMetrics {
 }
 
 impl MetricSource for RepairMetrics {
-    fn describe(&self, page: &mut Page<'_>) {
+    fn collect(&self, out: &mut Encoder<'_>) {
         let help = "Replicas on this server with damaged entries or snapshots that are not repaired yet";
-        page.gauge("quorate_groups_damaged", help, self.damaged_groups.load(Ordering::Relaxed));
+        out.gauge("quorate_groups_damaged", help, self.damaged_groups.load(Ordering::Relaxed));
         let help = "Damaged entries that were fetched from another server";
-        page.counter("quorate_entries_repaired", help, self.entries_repaired.get());
+        out.counter("quorate_entries_repaired", help, self.entries_repaired.get());
         let help = "Entries that were removed from the end of a log, because one of them could not be read";
-        page.counter("quorate_entries_discarded", help, self.entries_discarded.get());
+        out.counter("quorate_entries_discarded", help, self.entries_discarded.get());
         let help = "Snapshots that were fetched or made again to replace damaged data";
-        page.counter("quorate_snapshots_repaired", help, self.snapshots_repaired.get());
+        out.counter("quorate_snapshots_repaired", help, self.snapshots_repaired.get());
         let help = "The size of the entries and snapshots that were read to find damage";
-        page.counter("quorate_scrubbed_bytes", help, self.scrubbed_bytes.get());
+        out.counter("quorate_scrubbed_bytes", help, self.scrubbed_bytes.get());
     }
 }

@@ -31,8 +31,8 @@ use slog::{info, warn};
 
 pub(crate) use self::{metrics::RepairMetrics, scrubber::Scrubber};
 use self::{
-    plan::{Evidence, Step},
-    voters::Electorate,
+    plan::{DiscardReason, Step},
+    voters::VoterSet,
 };
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
@@ -69,7 +69,7 @@ pub(crate) type Summaries = BTreeMap<NodeId, ReplicaSummary>;
 
 /// The state of a group after a round.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Progress {
+pub(crate) enum RepairState {
     Repaired,
     /// The next round will probably go on, and need not wait.
     Underway,
@@ -90,7 +90,7 @@ pub(crate) struct Repairer {
     /// The index and the term of each entry that the last round would have discarded.
     discardable: BTreeMap<GroupId, (u64, u64)>,
     /// The voters before the first damaged entry, which has this index. Finding them needs all earlier entries.
-    electorates: BTreeMap<GroupId, (u64, Electorate)>,
+    voter_sets: BTreeMap<GroupId, (u64, VoterSet)>,
     /// The groups whose last round has ended with an error.
     failed: BTreeSet<GroupId>,
     pub(crate) metrics: Arc<RepairMetrics>,
@@ -101,7 +101,7 @@ impl Repairer {
     pub(crate) fn new(conditions: Conditions) -> Self {
         Self {
             discardable: BTreeMap::new(),
-            electorates: BTreeMap::new(),
+            voter_sets: BTreeMap::new(),
             failed: BTreeSet::new(),
             metrics: Arc::default(),
             conditions,
@@ -114,7 +114,7 @@ impl Repairer {
         log: &DiskLog,
         groups: &[GroupId],
         peers: &dyn Peers,
-    ) -> Vec<(GroupId, Progress)> {
+    ) -> Vec<(GroupId, RepairState)> {
         let mut summaries = peers.summaries(groups);
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
@@ -124,14 +124,14 @@ impl Repairer {
                 self.failed.insert(group);
                 // The other server has probably changed its log since it answered. That is no reason for a warning.
                 if !has_failed_before {
-                    return Progress::Underway;
+                    return RepairState::Underway;
                 }
                 let cause =
                     if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() };
-                Progress::Waiting(format!("the last attempt to repair them has failed ({cause})"))
+                RepairState::Waiting(format!("the last attempt to repair them has failed ({cause})"))
             });
-            if progress == Progress::Repaired {
-                self.electorates.remove(&group);
+            if progress == RepairState::Repaired {
+                self.voter_sets.remove(&group);
             }
             progress
         };
@@ -144,9 +144,9 @@ impl Repairer {
         group: GroupId,
         mut others: Summaries,
         peers: &dyn Peers,
-    ) -> Result<Progress, StorageError> {
+    ) -> Result<RepairState, StorageError> {
         let discardable = self.discardable.remove(&group);
-        let Some(reader) = log.reader(group)? else { return Ok(Progress::Repaired) };
+        let Some(reader) = log.reader(group)? else { return Ok(RepairState::Repaired) };
         reader.read_damaged_again();
         loop {
             log.check_suspect_segments()?;
@@ -154,19 +154,19 @@ impl Repairer {
             let step = match plan::copy_step(&own, &others, reader.is_open()) {
                 Some(step) => step,
                 None => {
-                    let electorate = self.electorate(group, &reader, &own)?;
-                    plan::last_step(group, &own, &others, electorate, |server| peers.is_lost(server))
+                    let voter_set = self.voter_set(group, &reader, &own)?;
+                    plan::quorum_step(group, &own, &others, voter_set, |server| peers.is_lost(server))
                 }
             };
             let (from, fetched) = match step {
-                Step::Done => return Ok(Progress::Repaired),
+                Step::Done => return Ok(RepairState::Repaired),
                 Step::Wait(_) if self.revert_snapshot(log, group, &reader, &others, peers) => {
                     continue;
                 }
-                Step::Wait(reason) => return Ok(Progress::Waiting(reason)),
+                Step::Wait(reason) => return Ok(RepairState::Waiting(reason)),
                 Step::MakeSnapshot(index) => {
                     let in_other_state = plan::last_in_other_state(&own, &others);
-                    return Ok(Progress::NeedsSnapshot { index: LogIndex(index), in_other_state });
+                    return Ok(RepairState::NeedsSnapshot { index: LogIndex(index), in_other_state });
                 }
                 Step::Compact(last) => {
                     log.compact_entries(&reader, LogIndex(last))?;
@@ -180,11 +180,11 @@ impl Repairer {
                 // none has done so.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
                     self.discardable.insert(group, (index, term));
-                    return Ok(Progress::Underway);
+                    return Ok(RepairState::Underway);
                 }
-                Step::Discard(index, _, evidence) => {
+                Step::Discard(index, _, reason) => {
                     log.discard_entries(&reader, LogIndex(index))?;
-                    self.record_discard(group, index, own.last, evidence);
+                    self.record_discard(group, index, own.last, reason);
                     continue;
                 }
                 Step::FetchEntries { from, first, last } => {
@@ -208,17 +208,17 @@ impl Repairer {
         }
     }
 
-    fn electorate(
+    fn voter_set(
         &mut self,
         group: GroupId,
         reader: &DiskReader,
         own: &LogSummary,
-    ) -> Result<&Electorate, StorageError> {
+    ) -> Result<&VoterSet, StorageError> {
         let index = own.damaged.first().map_or(0, |entries| entries.first);
-        if self.electorates.get(&group).is_none_or(|(before, _)| *before != index) {
-            self.electorates.insert(group, (index, Electorate::before(index, reader, own)?));
+        if self.voter_sets.get(&group).is_none_or(|(before, _)| *before != index) {
+            self.voter_sets.insert(group, (index, VoterSet::before(index, reader, own)?));
         }
-        Ok(&self.electorates[&group].1)
+        Ok(&self.voter_sets[&group].1)
     }
 
     /// Stores those of `entries` that have the index and the term of the ones in this log, from `first` on.
@@ -323,11 +323,11 @@ impl Repairer {
         );
     }
 
-    fn record_discard(&self, group: GroupId, first: u64, last: u64, evidence: Evidence) {
-        let reason = match evidence {
-            Evidence::Replaced(server) => format!("the log of {server} shows that it was never committed"),
-            Evidence::Minority => "a majority does not have it, so it was never committed".to_owned(),
-            Evidence::Unconfirmed => {
+    fn record_discard(&self, group: GroupId, first: u64, last: u64, reason: DiscardReason) {
+        let reason = match reason {
+            DiscardReason::Replaced(server) => format!("the log of {server} shows that it was never committed"),
+            DiscardReason::Minority => "a majority does not have it, so it was never committed".to_owned(),
+            DiscardReason::Unconfirmed => {
                 "no voter has it intact, and it was in the last write before a crash on each server that has it. After a \
                 power failure, this is normal. If the disk has damaged it instead, an acknowledged command may be lost"
                     .to_owned()

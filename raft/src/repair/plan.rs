@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Summaries, voters::Electorate};
+use super::{Summaries, voters::VoterSet};
 use crate::{
     consensus::NodeId,
     group::GroupId,
@@ -29,14 +29,14 @@ pub(super) enum Step {
         least: u64,
     },
     /// Removes the entry with this index and term, and all later ones.
-    Discard(u64, u64, Evidence),
+    Discard(u64, u64, DiscardReason),
     /// The text says what is missing.
     Wait(String),
 }
 
 /// Why an entry may be discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Evidence {
+pub(super) enum DiscardReason {
     /// This server has the log of a later leader, without the entry.
     Replaced(NodeId),
     /// A majority of the voters does not have the entry.
@@ -75,7 +75,7 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     };
     let replaced = others.iter().find(|(_, other)| has_replaced(&other.log) && index > own.commit);
     replaced
-        .map(|(server, _)| Step::Discard(index, term, Evidence::Replaced(*server)))
+        .map(|(server, _)| Step::Discard(index, term, DiscardReason::Replaced(*server)))
         .or_else(|| fetch_state(index, others))
 }
 
@@ -125,11 +125,11 @@ fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
 }
 
 /// Decides on the first damaged entry of a replica that is not running, of which no server that has answered has a copy.
-pub(super) fn last_step(
+pub(super) fn quorum_step(
     group: GroupId,
     own: &LogSummary,
     others: &Summaries,
-    electorate: &Electorate,
+    voter_set: &VoterSet,
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Step {
     let Some((first, term)) = own.damaged.first().and_then(|first| Some((first, own.term(first.first)?)))
@@ -143,7 +143,7 @@ pub(super) fn last_step(
             nobody("it intact", others)
         ))
     };
-    let servers = electorate.nodes.iter().filter(|node| Some(node.0) != own.replica);
+    let servers = voter_set.nodes.iter().filter(|node| Some(node.0) != own.replica);
     let mut absent: BTreeSet<_> = servers.map(|node| group.server_of(*node)).collect();
     absent.retain(|server| !others.contains_key(server) && !is_lost(*server));
     if !absent.is_empty() {
@@ -159,7 +159,7 @@ pub(super) fn last_step(
     }
     // Such a leader may have this server's acknowledgement, and the entry only in its memory so far.
     let may_commit = |other: &ReplicaSummary| other.leads_in.is_some_and(|led| led <= own.last_term());
-    if electorate.nodes.is_empty() || others.values().any(may_commit) {
+    if voter_set.nodes.is_empty() || others.values().any(may_commit) {
         return wait(". It waits for the next leader".to_owned());
     }
     // A server that has lost entries, or that has another replica now, does not know what the voter has acknowledged.
@@ -175,10 +175,10 @@ pub(super) fn last_step(
         log.damaged.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
     };
     let mut holders = others.values().map(|other| &other.log).filter(|log| log.contains(index, term));
-    if electorate.voters.is_quorum(never_had) {
-        Step::Discard(index, term, Evidence::Minority)
+    if voter_set.voters.is_quorum(never_had) {
+        Step::Discard(index, term, DiscardReason::Minority)
     } else if is_torn(own) && holders.all(is_torn) {
-        Step::Discard(index, term, Evidence::Unconfirmed)
+        Step::Discard(index, term, DiscardReason::Unconfirmed)
     } else {
         wait(format!(". It may be committed: {RECOVER}"))
     }

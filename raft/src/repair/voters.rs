@@ -13,7 +13,7 @@ const PORTION_BYTES: usize = 1 << 20;
 
 /// The voters before an entry.
 #[derive(Default)]
-pub(super) struct Electorate {
+pub(super) struct VoterSet {
     /// The voters after all earlier entries. A leader that has committed the entry has counted these, or those before the
     /// last change. Each majority of these overlaps with each majority of those (thesis §4.1).
     pub(super) voters: JointConfig,
@@ -21,7 +21,7 @@ pub(super) struct Electorate {
     pub(super) nodes: BTreeSet<NodeId>,
 }
 
-impl Electorate {
+impl VoterSet {
     /// Reads the changes of the membership before the entry at `index`.
     pub(super) fn before(index: u64, reader: &DiskReader, own: &LogSummary) -> Result<Self, StorageError> {
         let mut membership = reader.initial_state()?.membership;

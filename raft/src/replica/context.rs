@@ -15,7 +15,7 @@ use crate::{
     node::{Host, Options},
     sessions::SystemState,
     transport::{Transport, tcp::TcpTransport},
-    typed::States,
+    typed::StateDirs,
     util::blocking_pool::BlockingPool,
 };
 
@@ -55,7 +55,7 @@ pub(crate) struct ServerContext {
     /// `None` for a server that is alone and does not listen for others.
     pub(crate) transport: Option<TcpTransport>,
     /// The directory for states that store themselves on disk.
-    pub(crate) states: States,
+    pub(crate) states: StateDirs,
     pub(crate) digests: Arc<Digests>,
     /// The threads for reads in the background.
     pub(crate) read_threads: Arc<BlockingPool>,
@@ -107,7 +107,7 @@ impl ServerContext {
         // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
         if group <= GroupId::MAIN {
             let has_left =
-                self.metadata.is_current() && metadata.groups.last_replica_on(group, self.server).is_some();
+                self.metadata.has_synced() && metadata.groups.last_replica_on(group, self.server).is_some();
             let (initial_members, system) =
                 (self.initial_members.membership(), SystemState::new(self.initial_members.epoch(), 1));
             return (!has_left).then_some(ReplicaSpec {

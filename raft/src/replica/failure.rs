@@ -27,7 +27,7 @@
 //!   and checks that afterwards, so it has not applied it meanwhile. It keeps the promise until it sees a later round, and those
 //!   metadata contain the skip.
 //! - A replica that is added later starts only when its server has seen the entry that adds it, which follows the skip. The replica
-//!   of the main group starts earlier, so a server gets that list when it is admitted.
+//!   of the main group starts earlier, so a server gets that list when it joins.
 //! - A snapshot comes from another replica, for which the same holds.
 //! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can neither lead nor confirm
 //!   a read, and the skip takes it out of the placement for good.
@@ -55,7 +55,7 @@ use slog::{Logger, error, info};
 
 use crate::{
     consensus::LogIndex,
-    data_dir::{AbortTracker, Applying, Call, DataDir, Skips},
+    data_dir::{ApplyingFile, Call, CrashLoopDetector, DataDir, Skips},
     env::sync::Mutex,
     error::ServerError,
     group::{GroupId, describe_group},
@@ -69,7 +69,7 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 /// What the replicas on a server share to handle failures.
 pub(crate) struct Failures {
     pub(crate) skips: Skips,
-    pub(crate) applying: Arc<Applying>,
+    pub(crate) applying: Arc<ApplyingFile>,
     /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
@@ -90,7 +90,7 @@ pub(super) struct ApplyGuard {
     /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even made.
     current: Option<(Method, Option<FailureCause>)>,
     /// `None` when the replica has applied the entries that it had at its start.
-    tracker: Option<Box<AbortTracker>>,
+    detector: Option<Box<CrashLoopDetector>>,
     failure: Option<Arc<Failure>>,
 }
 
@@ -98,7 +98,7 @@ impl Failures {
     pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
         Ok(Self {
             skips: Skips::open(directory.shared_files(), directory.join("skips"))?,
-            applying: Arc::new(Applying::open(directory.shared_files(), directory.join("applying"))),
+            applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
             logger: logger.clone(),
@@ -128,7 +128,7 @@ impl ApplyGuard {
             applied: 0,
             uncommitted: None,
             current: None,
-            tracker: is_tracked.then(|| Box::new(failures.applying.track(group, last.0))),
+            detector: is_tracked.then(|| Box::new(failures.applying.detector(group, last.0))),
             failure: None,
         }
     }
@@ -159,7 +159,8 @@ impl ApplyGuard {
         method: Method,
         call: impl FnOnce() -> Result<T, DatabaseError>,
     ) -> Result<T, DatabaseError> {
-        if self.tracker.as_mut().is_some_and(|tracker| !tracker.begin(Call { index: self.index, method })) {
+        if self.detector.as_mut().is_some_and(|detector| !detector.begin(Call { index: self.index, method }))
+        {
             self.current = Some((method, Some(FailureCause::Abort)));
             return Err("the process has ended during this call several times".into());
         }
@@ -226,8 +227,8 @@ impl ApplyGuard {
 
     /// Records that the calls of a batch have returned.
     pub(super) fn end_batch(&mut self) {
-        self.tracker.iter_mut().for_each(|tracker| tracker.end_batch());
-        self.tracker.take_if(|tracker| tracker.until <= self.applied);
+        self.detector.iter_mut().for_each(|detector| detector.end_batch());
+        self.detector.take_if(|detector| detector.until <= self.applied);
     }
 
     fn set_failure(&mut self, failure: Option<Arc<Failure>>) {

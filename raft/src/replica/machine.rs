@@ -21,7 +21,7 @@ use super::{
     digests::Digests, failure::ApplyGuard, state_type::StateType, versions::Versions, watchers::Watchers,
 };
 use crate::{
-    consensus::{Entry, EntryId, EntryKind, LogIndex, SnapshotWriter, Term},
+    consensus::{Entry, EntryId, EntryKind, LogIndex, Term, WriteSnapshotFn},
     group::GroupId,
     node::{
         Commit, Failure, Method, RestoreError, StateError, StopReason, UnknownCommand,
@@ -35,7 +35,7 @@ use crate::{
     util::codec,
 };
 
-/// When the leader lets time pass for a state whose `next_deadline` has panicked.
+/// The deadline that is used if the `next_deadline` of a state panics.
 const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Reads the user's state, and can register for its next change.
@@ -119,7 +119,7 @@ impl ReplicaMachine {
         };
         // Each entry lets time pass, whatever its command is.
         self.state.is_changed = true;
-        self.state.catch_up()?;
+        self.state.notify_and_migrate()?;
         let passed = Duration::from_millis(self.sessions.advance_time(timestamp));
         if !passed.is_zero() {
             self.state.guard.call(Method::AdvanceTime, || self.state.user.advance_time(passed))?;
@@ -128,7 +128,7 @@ impl ReplicaMachine {
         if commits_each && command.payload().is_some() && self.state.guard.has_called() {
             // The database may roll the command back, but not the time. If the process ends after this commit, the entry is applied
             // again, and finds that no more time has passed.
-            self.record((index, stamp(SessionCommand::PassTime.encode(), timestamp), None));
+            self.record((index, stamp(SessionCommand::AdvanceTime.encode(), timestamp), None));
             self.commit()?;
         }
 
@@ -162,7 +162,7 @@ impl ReplicaMachine {
     /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees version 1.
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
         if self.state.system.migrated < self.state.system.version {
-            self.state.catch_up()?;
+            self.state.notify_and_migrate()?;
             // A recovered log begins with the initial state at this entry, which must not replace the record of the migration.
             self.applied = first;
             self.commit()?;
@@ -242,7 +242,7 @@ impl GroupState {
             Some(SystemCommand::Skipped) => return Ok(Reply::Skipped),
             Some(SystemCommand::BeginEpoch(at_least)) => {
                 self.system.epoch = self.system.epoch.saturating_add(1).max(at_least);
-                self.system.is_epoch_told = false;
+                self.system.is_epoch_notified = false;
             }
             Some(SystemCommand::BeginVersion(version)) => {
                 self.versions.require(self.group, version).map_err(UnknownCommand::new)?;
@@ -253,14 +253,14 @@ impl GroupState {
                 self.is_changed = !self.is_digest_due;
             }
         }
-        self.catch_up()?;
+        self.notify_and_migrate()?;
         Ok(Reply::Epoch(self.system.epoch))
     }
 
-    /// Tells the user's state of the epoch and of the version, unless it knows them.
-    fn catch_up(&mut self) -> Result<(), DatabaseError> {
+    /// Notifies the user's state of a new epoch, and migrates it to the active version.
+    fn notify_and_migrate(&mut self) -> Result<(), DatabaseError> {
         let Self { user, system, guard, .. } = self;
-        if !mem::replace(&mut system.is_epoch_told, true) {
+        if !mem::replace(&mut system.is_epoch_notified, true) {
             guard.call(Method::BeginEpoch, || {
                 user.begin_epoch(system.epoch);
                 Ok(())
@@ -325,7 +325,7 @@ impl Machine for ReplicaMachine {
         }
     }
 
-    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
         let header = SnapshotHeader { system: self.state.system, sessions: self.sessions.contents() };
         let write_state = self.state.user.snapshot(is_backup);
         Box::new(move |output| -> io::Result<()> {
@@ -385,7 +385,7 @@ impl Machine for ReplicaMachine {
         static DIGEST: LazyLock<Bytes> = LazyLock::new(|| SystemCommand::Digest.encode_plain());
         // The metadata have neither sessions nor deadlines.
         (self.state.group != GroupId::METADATA).then(|| {
-            LogClock::new(stamp, || SessionCommand::PassTime.encode(), |command| *command != *DIGEST)
+            LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         })
     }
 

@@ -2,9 +2,9 @@
 //! transport.
 //!
 //! The **address book** has one address for each server. It begins with those in the file `identity`, and the latest news wins:
-//! what a server [says about itself](MetadataCache::locate), or a change in the table of members. A new address can be committed
+//! what a server [says about itself](MetadataCache::on_announce), or a change in the table of members. A new address can be committed
 //! only after a majority has found each other, so the book must not wait for the log. And the table is news only once it is
-//! [current](MetadataCache::is_current), because a server that starts applies old entries again.
+//! [current](MetadataCache::has_synced), because a server that starts applies old entries again.
 
 use std::{
     any::Any,
@@ -18,10 +18,10 @@ use std::{
 };
 
 use crate::{
-    consensus::{NodeId, SnapshotWriter},
+    consensus::{NodeId, WriteSnapshotFn},
     env::sync::{Mutex, RwLock, RwLockReadGuard},
     group::{GroupId, server_of},
-    metadata::{Admission, ClusterMetadata, MemberTable, MetadataCommand, MetadataReply},
+    metadata::{ClusterMetadata, MemberInfo, MemberTable, MetadataCommand, MetadataReply},
     node::{RestoreError, UnknownCommand},
     sessions::Reply,
     transport::tcp::TcpTransport,
@@ -61,12 +61,11 @@ pub(crate) struct MetadataCache {
     changed: Mutex<BTreeSet<GroupId>>,
     /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
     /// those of the new cluster, whose servers may all have been replaced.
-    is_current: AtomicBool,
-    /// An address is empty if another server has taken it. No other lock is taken while this one is held, because loggers look
-    /// up addresses too.
+    has_synced: AtomicBool,
+    /// An address is empty if another server has taken it. No other lock is taken while this one is held.
     book: Mutex<BTreeMap<NodeId, String>>,
     /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
-    located: Mutex<BTreeSet<NodeId>>,
+    announced: Mutex<BTreeSet<NodeId>>,
     /// `None` for a server that is alone and does not listen for others.
     peers: Option<Arc<dyn Peers>>,
 }
@@ -82,7 +81,7 @@ impl UserState for Arc<MetadataCache> {
         Err("the metadata have no views".into())
     }
 
-    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
         let bytes = codec::encode(&*self.read());
         Box::new(move |output| output.write_all(&bytes))
     }
@@ -101,17 +100,17 @@ impl UserState for Arc<MetadataCache> {
 
 impl MetadataCache {
     /// Returns the cache of the server at `address`, before it has applied anything.
-    pub(crate) fn new(admission: &Admission, address: &str, peers: Option<Arc<dyn Peers>>) -> Self {
+    pub(crate) fn new(info: &MemberInfo, address: &str, peers: Option<Arc<dyn Peers>>) -> Self {
         let cache = Self {
-            own: admission.node(),
-            metadata: RwLock::new(ClusterMetadata::new(&admission.initial_members)),
+            own: info.node(),
+            metadata: RwLock::new(ClusterMetadata::new(&info.initial_members)),
             changed: Mutex::default(),
-            is_current: AtomicBool::new(false),
-            book: Mutex::new([(admission.node(), address.to_owned())].into()),
-            located: Mutex::default(),
+            has_synced: AtomicBool::new(false),
+            book: Mutex::new([(info.node(), address.to_owned())].into()),
+            announced: Mutex::default(),
             peers,
         };
-        admission.addresses.iter().for_each(|(node, address)| cache.set_address(*node, address));
+        info.addresses.iter().for_each(|(node, address)| cache.set_address(*node, address));
         cache
     }
 
@@ -146,12 +145,12 @@ impl MetadataCache {
             let metadata = self.read();
             (metadata.members.clone(), metadata.predecessors.clone())
         };
-        let _changing = self.located.lock();
+        let _changing = self.announced.lock();
         for (node, member) in members.iter() {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
             // An empty address only says that the server has left its old one. If it is older than the book after all, the
-            // reconciler locates the servers again.
-            if has_moved && self.is_current() && (member.is_lost || !member.address.is_empty()) {
+            // reconciler discovers the servers again.
+            if has_moved && self.has_synced() && (member.is_lost || !member.address.is_empty()) {
                 self.set_address(node, &member.address);
             } else if has_moved && !self.book.lock().contains_key(&node) {
                 self.set_peer(node, &member.address);
@@ -167,11 +166,11 @@ impl MetadataCache {
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
     ///
     /// A wrong address only delays messages, because the handshake checks the identity of the server that answers there.
-    pub(crate) fn locate(&self, node: NodeId, address: &str) {
+    pub(crate) fn on_announce(&self, node: NodeId, address: &str) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
-        let mut located = self.located.lock();
+        let mut announced = self.announced.lock();
         if !address.is_empty() && self.address_of(node).is_some() && !self.read().members.was_removed(node) {
-            located.insert(node);
+            announced.insert(node);
             self.set_address(node, address);
         }
     }
@@ -199,17 +198,18 @@ impl MetadataCache {
 
     /// Records that this server has applied everything that was committed at some moment after its start. So the table is newer
     /// than the file `identity`.
-    pub(crate) fn mark_current(&self) {
-        let located = self.located.lock();
-        if self.is_current.swap(true, Ordering::Relaxed) {
+    pub(crate) fn mark_synced(&self) {
+        let announced = self.announced.lock();
+        if self.has_synced.swap(true, Ordering::Relaxed) {
             return;
         }
         let book = self.latest_addresses();
-        for (node, address) in self.listed_addresses().into_iter().filter(|(node, _)| !located.contains(node))
+        for (node, address) in
+            self.listed_addresses().into_iter().filter(|(node, _)| !announced.contains(node))
         {
             // If both are equal, the table contains no news. But a server that has moved may have told the transport its
             // new address already, which must stay.
-            let is_taken = located.iter().any(|other| book.get(other) == Some(&address));
+            let is_taken = announced.iter().any(|other| book.get(other) == Some(&address));
             if book.get(&node) != Some(&address) {
                 self.set_address(node, if is_taken { "" } else { &address });
             }
@@ -217,8 +217,8 @@ impl MetadataCache {
     }
 
     /// Returns whether the metadata are at least as new as the start of this server.
-    pub(crate) fn is_current(&self) -> bool {
-        self.is_current.load(Ordering::Relaxed)
+    pub(crate) fn has_synced(&self) -> bool {
+        self.has_synced.load(Ordering::Relaxed)
     }
 
     /// Returns the address of each server in the table. It is empty if the server has none.
@@ -271,12 +271,12 @@ mod tests {
     /// Starts the cache of the first of two servers. The second began at `b:1`, and was last seen at `stored`.
     fn start(stored: &str) -> (MetadataCache, Arc<Addresses>) {
         let member =
-            |(address, store): (&str, u64)| InitialMember { address: address.into(), store, created_ms: 0 };
+            |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
         let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
-        let mut admission = Admission::of_initial_member(initial, 1);
-        admission.addresses.insert(NodeId(2), stored.to_owned());
+        let mut info = MemberInfo::of_initial_member(initial, 1);
+        info.addresses.insert(NodeId(2), stored.to_owned());
         let peers = Arc::new(Addresses::default());
-        (MetadataCache::new(&admission, "a:1", Some(Arc::clone(&peers) as _)), peers)
+        (MetadataCache::new(&info, "a:1", Some(Arc::clone(&peers) as _)), peers)
     }
 
     fn move_second(cache: &MetadataCache, address: &str) {
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!(peers.of_second(), "b:2", "the table is older");
 
         move_second(&cache, "b:3");
-        cache.mark_current();
+        cache.mark_synced();
         assert_eq!(peers.of_second(), "b:3", "nothing is newer than what is current");
     }
 
@@ -304,7 +304,7 @@ mod tests {
         let (cache, peers) = start("b:1");
         // It says so when it connects.
         peers.set_peer(NodeId(2), "b:2");
-        cache.mark_current();
+        cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
     }
 
@@ -315,18 +315,18 @@ mod tests {
         let (cache, peers) = start("b:1");
         move_second(&cache, "b:1");
         move_second(&cache, "");
-        cache.mark_current();
+        cache.mark_synced();
         assert_eq!(peers.of_second(), "b:1");
     }
 
     #[test]
     fn a_located_server_is_not_lost_to_an_older_table_and_not_located_after_its_removal() {
         let (cache, peers) = start("b:1");
-        cache.locate(NodeId(2), "b:2");
+        cache.on_announce(NodeId(2), "b:2");
         // This is the address of this server.
-        cache.locate(NodeId(2), "a:1");
+        cache.on_announce(NodeId(2), "a:1");
         move_second(&cache, "b:0");
-        cache.mark_current();
+        cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
         assert_eq!(
             cache.latest_addresses(),
@@ -334,8 +334,8 @@ mod tests {
         );
         move_second(&cache, "b:3");
         assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
-        cache.apply(MetadataCommand::Members(MemberChange::Forget(2)));
-        cache.locate(NodeId(2), "b:4");
+        cache.apply(MetadataCommand::Members(MemberChange::Remove(2)));
+        cache.on_announce(NodeId(2), "b:4");
         assert_eq!(peers.of_second(), "b:3");
     }
 
@@ -346,7 +346,7 @@ mod tests {
         let (cache, _) = start("b:2");
         assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:2");
         move_second(&cache, "b:3");
-        cache.mark_current();
+        cache.mark_synced();
         assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:3");
     }
 }

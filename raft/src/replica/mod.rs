@@ -136,7 +136,7 @@ impl Replica {
                 .map(Result::transpose)
             {
                 Outcome::Applied(None) => on_waiting(),
-                end @ (Outcome::Applied(Some(_)) | Outcome::NotAccepted(_) | Outcome::Unknown(_)) => {
+                end @ (Outcome::Applied(Some(_)) | Outcome::Refused(_) | Outcome::Unknown(_)) => {
                     return end;
                 }
             }

@@ -98,10 +98,10 @@ impl Replica {
         match self.node.query_any(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that has halted meanwhile drops the read.
-                dropped @ Outcome::NotAccepted(_) => refusal().unwrap_or(dropped),
+                dropped @ Outcome::Refused(_) => refusal().unwrap_or(dropped),
                 outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => outcome,
             },
-            Outcome::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
+            Outcome::Refused(refusal) => Outcome::Refused(refusal),
             Outcome::Unknown(reason) => Outcome::Unknown(reason),
         }
     }

@@ -22,8 +22,8 @@ use crate::{
     error::ServerError,
     group::{GroupId, METADATA_NAME},
     log::OpenError,
-    node::{Node, Part, StartError, StateError, StopReason},
-    typed::{CallError, DatabaseError, Place, State, UserState},
+    node::{Component, Node, StartError, StateError, StopReason},
+    typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
 
 /// One group on this server.
@@ -52,7 +52,7 @@ struct Runner {
 }
 
 /// Returns the state with which a replica begins.
-type OpenState = dyn Fn(Place) -> Result<Box<dyn UserState>, DatabaseError> + Send;
+type OpenState = dyn Fn(StateDir) -> Result<Box<dyn UserState>, DatabaseError> + Send;
 
 impl ReplicaSlot {
     /// Returns an empty slot. Each of its replicas begins with the state `initial`.
@@ -67,7 +67,7 @@ impl ReplicaSlot {
         if S::VERSION > 1 {
             context.versions.types.lock().insert(state_type.name.to_owned(), S::VERSION);
         }
-        let open = move |place| initial.clone().open_in(place);
+        let open = move |dir| initial.clone().open_in(dir);
         Self::of(context, group, name, state_type, config, Box::new(open))
     }
 
@@ -208,7 +208,7 @@ impl ReplicaSlot {
             Ok(Ok(())) => Ok(Some(result)),
             Ok(Err(ServerError::Node(error))) => Err(error.into()),
             Ok(Err(error)) => Err(StateError::new(error).into()),
-            Err(payload) => give_up(StopReason::panicked(Part::StateMachine, &*payload)),
+            Err(payload) => give_up(StopReason::panicked(Component::StateMachine, &*payload)),
         }
     }
 
@@ -252,7 +252,7 @@ impl ReplicaSlot {
         let Self { group, ref name, state_type, ref context, .. } = *self;
         context.versions.require(group, spec.system.version)?;
         context.versions.activate(group, spec.system.version);
-        let user = (runner.open)(context.states.place(group, spec.node));
+        let user = (runner.open)(context.states.dir(group, spec.node));
         let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
         let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
         let last = storage.reader().last_index().unwrap_or_default();

@@ -29,7 +29,7 @@ const SWEEP_AFTER: usize = 64;
 /// The readers that wait until a replica's state changes. If the replica ends, they are notified too.
 #[derive(Default)]
 pub(crate) struct Watchers {
-    /// Each reader is told how much longer than usual it must wait before its next check.
+    /// Each reader is completed with the delay before its next check, which grows with the number of readers.
     readers: Mutex<Readers>,
 }
 

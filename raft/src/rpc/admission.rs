@@ -23,7 +23,7 @@ use std::{
 use crate::{
     env::sync::Mutex,
     group::GroupId,
-    metrics::{MetricSource, Page},
+    metrics::{Encoder, MetricSource},
 };
 
 /// The bytes of each connection that do not count for the total.
@@ -201,16 +201,16 @@ fn lanes_of(group: GroupId) -> std::ops::RangeInclusive<LaneId> {
 }
 
 impl MetricSource for AdmissionControl {
-    fn describe(&self, page: &mut Page<'_>) {
+    fn collect(&self, out: &mut Encoder<'_>) {
         let help = "The memory that the connections of clients hold, beyond 16 KiB each";
-        page.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
-        page.gauge("quorate_client_budget_bytes", "The limit for that memory", self.max_bytes as u64);
+        out.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
+        out.gauge("quorate_client_budget_bytes", "The limit for that memory", self.max_bytes as u64);
         let help = "What the server has done to clients that asked for too much";
         let names = ["refused", "reply_dropped", "disconnected"].into_iter();
         let counts = names.zip(self.throttles.iter().map(|count| count.load(Ordering::Relaxed)));
-        page.counters("quorate_client_throttles", help, "action", counts);
+        out.counters("quorate_client_throttles", help, "action", counts);
         let help = "Requests that were refused, because the role of their caller does not allow them";
-        page.counter("quorate_client_requests_forbidden", help, self.forbidden.load(Ordering::Relaxed));
+        out.counter("quorate_client_requests_forbidden", help, self.forbidden.load(Ordering::Relaxed));
     }
 }
 

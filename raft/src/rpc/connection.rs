@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{
     Shared,
     admission::Charge,
-    requests::{Requests, Serving},
+    requests::{NextStep, Requests},
 };
 use crate::{
     env::Instant,
@@ -82,7 +82,7 @@ pub(super) struct Connection {
     waited_ticks: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
-    /// Whether the client has sent a request to a group. It need not ask for the routing again on a new connection.
+    /// Whether the client has sent a request to a group. It need not ask for the topology again on a new connection.
     follows_members: bool,
     /// Replaces [`WRITE_TIMEOUT`] if the connection is used for a [download](super::downloads).
     download_timeout: Option<Duration>,
@@ -176,7 +176,7 @@ impl Connection {
     /// Tells the client that the addresses of the servers have changed, if it uses a group. Otherwise an idle
     /// client would lose the cluster with the last server that it knows. Returns whether the connection must
     /// [run](Self::run).
-    pub(super) fn announce(&mut self, members: &[String]) -> bool {
+    pub(super) fn notify_members(&mut self, members: &[String]) -> bool {
         if self.follows_members {
             self.requests.put(NOTICE_ID, &Response::Members(members.to_vec()));
         }
@@ -184,7 +184,7 @@ impl Connection {
     }
 
     /// Returns why the connection must be closed, if the client has not done anything for too long.
-    pub(super) fn overdue(&self, now: Instant) -> Option<&'static str> {
+    pub(super) fn timeout_reason(&self, now: Instant) -> Option<&'static str> {
         let is_over = |since: Instant, timeout| now - since >= timeout;
         if self
             .stalled_since
@@ -263,9 +263,9 @@ impl Connection {
             };
             let request = protocol::decode(body).filter(|_| kind == Kind::Request);
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
-            let serving = request
-                .map_or(Serving::Ready(Response::NotUnderstood), |request| self.serve(request, shared));
-            self.requests.add(id, charge, serving);
+            let step = request
+                .map_or(NextStep::Ready(Response::NotUnderstood), |request| self.serve(request, shared));
+            self.requests.add(id, charge, step);
             taken += length;
         }
         self.reading.data.drain(..taken);
@@ -280,13 +280,13 @@ impl Connection {
     }
 
     /// Passes a request to the service, if the role of the client allows it.
-    fn serve(&mut self, request: Request, shared: &Shared) -> Serving {
+    fn serve(&mut self, request: Request, shared: &Shared) -> NextStep {
         self.follows_members |= matches!(request, Request::Group { .. });
         if let Some(refusal) = request.refusal_for(self.role) {
             if let Response::Forbidden(needs) = refusal {
                 self.report_forbidden(needs, shared);
             }
-            return Serving::Ready(refusal);
+            return NextStep::Ready(refusal);
         }
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);

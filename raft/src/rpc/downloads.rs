@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use super::requests::Serving;
+use super::requests::NextStep;
 use crate::{
     env::{
         channel::{Receiver, Sender, bounded},
@@ -47,10 +47,10 @@ impl Downloads {
         &self,
         max_bytes: usize,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
-    ) -> Serving {
+    ) -> NextStep {
         let (running, (wants, wanted)) = (Arc::clone(&self.0), bounded(1));
         if Arc::strong_count(&running) > DOWNLOADS_MAX + 1 {
-            return Serving::Ready(Response::refused(RefusalReason::Busy));
+            return NextStep::Ready(Response::refused(RefusalReason::Busy));
         }
         let run = move || {
             let mut output = ChunkWriter { chunk: Vec::new(), max_bytes: max_bytes.min(CHUNK_BYTES), wanted };
@@ -62,23 +62,23 @@ impl Downloads {
             drop(running);
         };
         match thread::spawn("quorate-download", run) {
-            Ok(_) => Serving::Waiting(next_response(wants)),
+            Ok(_) => NextStep::Waiting(next_response(wants)),
             Err(error) => {
-                Serving::Ready(Response::Failed(format!("the server cannot start a thread: {error}")))
+                NextStep::Ready(Response::Failed(format!("the server cannot start a thread: {error}")))
             }
         }
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other response ends the download")]
-fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<Serving> {
+fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<NextStep> {
     Box::pin(async move {
         let (completion, ticket) = Completion::ticket();
         // If the thread has ended, this drops the completion, which ends the ticket.
         drop(wants.try_send(completion));
         match ticket.await.applied().unwrap_or(Response::Unknown) {
-            chunk @ Response::Chunk(_) => Serving::Chunk(chunk, next_response(wants)),
-            end => Serving::Ready(end),
+            chunk @ Response::Chunk(_) => NextStep::Chunk(chunk, next_response(wants)),
+            end => NextStep::Ready(end),
         }
     })
 }
@@ -116,17 +116,17 @@ mod tests {
     use super::*;
     use crate::task::block_on;
 
-    fn responses(mut serving: Serving) -> Vec<Response> {
+    fn responses(mut step: NextStep) -> Vec<Response> {
         let mut responses = Vec::new();
         loop {
-            serving = match serving {
-                Serving::Ready(end) => return [responses, vec![end]].concat(),
-                Serving::Chunk(chunk, next) => {
+            step = match step {
+                NextStep::Ready(end) => return [responses, vec![end]].concat(),
+                NextStep::Chunk(chunk, next) => {
                     responses.push(chunk);
                     block_on(next)
                 }
-                Serving::Waiting(next) => block_on(next),
-                Serving::Queued(..) => panic!("a download is in no lane"),
+                NextStep::Waiting(next) => block_on(next),
+                NextStep::Queued(..) => panic!("a download is in no lane"),
             };
         }
     }

@@ -15,11 +15,11 @@ use bytes::Bytes;
 
 use super::{
     admission::{Permit, RequestKind, Throttle},
-    requests::Serving,
+    requests::NextStep,
 };
 use crate::{
     client::Forwarder,
-    cluster::Cluster,
+    cluster::ClusterAgent,
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
@@ -56,36 +56,36 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts. There is no
 /// `forwarder` for a request that was forwarded already.
 pub(super) fn serve(
-    cluster: &Arc<Cluster>,
+    cluster: &Arc<ClusterAgent>,
     group: GroupId,
     request: GroupRequest,
     forwarder: Option<&Arc<Forwarder>>,
     max_bytes: usize,
-) -> Serving {
+) -> NextStep {
     let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
     match (request, cluster.replica(group)) {
-        (GroupRequest::Routing, _) | (GroupRequest::AwaitLeader, None) => {
-            Serving::Ready(Response::Routing(cluster.routing(group)))
+        (GroupRequest::Topology, _) | (GroupRequest::AwaitLeader, None) => {
+            NextStep::Ready(Response::Topology(cluster.topology(group)))
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::queued((group, RequestKind::Lookup), 1, move |_| async move {
+            NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
                 let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
-                Serving::Ready(Response::Routing(cluster.routing(group)))
+                NextStep::Ready(Response::Topology(cluster.topology(group)))
             })
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
             // A server that is stopping forwards nothing, so that its clients go to another one.
             match forwarder.filter(|_| exists(group) && !cluster.context.is_stopping()) {
                 Some(forwarder) => forward(Arc::clone(forwarder), group, request, max_bytes),
-                None => Serving::Ready(cluster.no_replica(group)),
+                None => NextStep::Ready(cluster.no_replica(group)),
             }
         }
 
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
             let cluster = Arc::clone(cluster);
-            Serving::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
-                Serving::Ready(propose(&cluster, &replica, commands, &permit, max_bytes).await)
+            NextStep::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
+                NextStep::Ready(propose(&cluster, &replica, commands, &permit, max_bytes).await)
             })
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
@@ -100,7 +100,7 @@ pub(super) fn serve(
 
 /// A batch of reads, or a watch between its checks.
 struct PendingRead {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     replica: Arc<Replica>,
     max_bytes: usize,
     reads: Vec<Read>,
@@ -111,7 +111,7 @@ struct PendingRead {
 
 /// Proposes the commands at once, unless the server's window is smaller than a batch.
 async fn propose(
-    cluster: &Cluster,
+    cluster: &ClusterAgent,
     replica: &Replica,
     mut commands: Vec<Bytes>,
     permit: &Arc<Permit>,
@@ -132,17 +132,17 @@ async fn propose(
 }
 
 impl PendingRead {
-    fn queue(self) -> Serving {
+    fn queue(self) -> NextStep {
         let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
         let queued = Instant::now();
-        Serving::queued((self.replica.group, kind), self.reads.len(), move |permit| {
+        NextStep::queued((self.replica.group, kind), self.reads.len(), move |permit| {
             self.attempt(queued, permit)
         })
     }
 
-    async fn attempt(mut self, queued: Instant, permit: Arc<Permit>) -> Serving {
+    async fn attempt(mut self, queued: Instant, permit: Arc<Permit>) -> NextStep {
         if queued.elapsed() >= READ_START_TIMEOUT {
-            return Serving::Ready(busy(&permit));
+            return NextStep::Ready(busy(&permit));
         }
         let Self { cluster, replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
@@ -159,30 +159,30 @@ impl PendingRead {
         let cancelled = cancel_if_late(replica, self.options.consistency, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
-            Some(refused) => return Serving::Ready(cluster.response_of(refused, |_| Response::Unknown)),
-            None => return Serving::Ready(Response::refused(RefusalReason::ReadTimeout)),
+            Some(refused) => return NextStep::Ready(cluster.response_of(refused, |_| Response::Unknown)),
+            None => return NextStep::Ready(Response::refused(RefusalReason::ReadTimeout)),
         };
         // The state was current enough, and it never goes back.
         self.options.consistency = Consistency::Local;
         match (&results[..], change.zip(self.watch_end)) {
-            ([], _) => Serving::Ready(busy(&permit)),
+            ([], _) => NextStep::Ready(busy(&permit)),
             ([ReadResult::Unchanged], Some((change, end))) => {
-                Serving::Waiting(Box::pin(self.await_change(change, end)))
+                NextStep::Waiting(Box::pin(self.await_change(change, end)))
             }
             _ => self.answer(results),
         }
     }
 
-    async fn await_change(self, change: NextChange, end: Instant) -> Serving {
+    async fn await_change(self, change: NextChange, end: Instant) -> NextStep {
         match timeout(end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
-            Some(refused) => Serving::Ready(self.cluster.response_of(refused, |()| Response::Unknown)),
+            Some(refused) => NextStep::Ready(self.cluster.response_of(refused, |()| Response::Unknown)),
             None => self.answer(vec![ReadResult::Unchanged]),
         }
     }
 
-    fn answer(&self, results: Vec<ReadResult>) -> Serving {
-        Serving::Ready(Response::Read { results, index: self.replica.node.last_applied().0 })
+    fn answer(&self, results: Vec<ReadResult>) -> NextStep {
+        NextStep::Ready(Response::Read { results, index: self.replica.node.last_applied().0 })
     }
 }
 
@@ -238,16 +238,16 @@ fn evaluate(
 }
 
 /// Serves commands or reads with the replica on another server.
-fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> Serving {
+fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> NextStep {
     let (kind, count) = match &request {
         _ if request.is_watch() => (RequestKind::ForwardedWatch, 1),
         GroupRequest::Read { reads, .. } => (RequestKind::Read, reads.0.len()),
         GroupRequest::Propose(commands) => (RequestKind::Command, commands.0.len()),
         _ => (RequestKind::Control, 1),
     };
-    Serving::queued((group, kind), count, move |permit| async move {
+    NextStep::queued((group, kind), count, move |permit| async move {
         let response = charged(forwarder.forward(group, request), |response| response, &permit, max_bytes);
-        Serving::Ready(response.await.applied().unwrap_or(Response::Unknown))
+        NextStep::Ready(response.await.applied().unwrap_or(Response::Unknown))
     })
 }
 

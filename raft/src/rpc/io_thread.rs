@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The interval of [pongs](Connection::tick), and of the checks for connections that are
-/// [overdue](Connection::overdue).
+/// [overdue](Connection::timeout_reason).
 const TICK: Duration = Duration::from_millis(250);
 
 /// A thread and the connections that it serves.
@@ -162,7 +162,7 @@ impl IoThread {
         for client in accepted {
             if self.connections.len() >= self.max_connections
                 && !self.close_most_idle()
-                && !self.displace(client.reading.codec.role())
+                && !self.evict_for(client.reading.codec.role())
             {
                 self.warn_of_lost_client(
                     &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",
@@ -227,7 +227,7 @@ impl IoThread {
 
     /// Closes a busy connection to make room for an operator or a server, which must be served however many clients there are.
     /// Returns whether there was one with a weaker role, or one that uses more than its guaranteed bytes.
-    fn displace(&mut self, role: Role) -> bool {
+    fn evict_for(&mut self, role: Role) -> bool {
         let rank = |(number, connection): (&usize, &Connection)| {
             let account = &connection.requests.account;
             let is_greedy = connection.role == role && account.uses_total();
@@ -285,11 +285,11 @@ impl IoThread {
         let have_changed = mem::replace(&mut self.members, self.shared.service.members()) != self.members;
         let (logger, members) = (&self.shared.conditions.logger(), &self.members);
         self.connections.retain(|number, connection| {
-            let has_news = have_changed && connection.announce(members);
+            let has_news = have_changed && connection.notify_members(members);
             if connection.tick() || has_news {
                 ready.push(*number);
             }
-            let reason = connection.overdue(now);
+            let reason = connection.timeout_reason(now);
             if let Some(reason) = reason {
                 debug!(logger, "closing the connection of a client: {reason}");
             }

@@ -37,7 +37,7 @@ const POLLS_PER_STEP: usize = 256;
 /// Serves requests.
 pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
-    fn serve(&self, request: Request) -> Serving;
+    fn serve(&self, request: Request) -> NextStep;
 
     /// See [`ClientAcceptor`](crate::node::internals::ClientAcceptor). A server without a cluster has no predecessors.
     fn knows_predecessors(&self) -> bool {
@@ -52,26 +52,26 @@ pub(crate) trait Service: Send + Sync {
 
 /// The service of a server that has no cluster yet.
 impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
-    fn serve(&self, request: Request) -> Serving {
-        Serving::Ready(self(request))
+    fn serve(&self, request: Request) -> NextStep {
+        NextStep::Ready(self(request))
     }
 }
 
 /// The next step of a request.
-pub(crate) enum Serving {
+pub(crate) enum NextStep {
     Ready(Response),
     /// The request waits for a permit of this lane, for this number of commands or reads.
     Queued(LaneId, usize, Work),
     /// The request waits for something that costs nothing, such as a change of the state.
-    Waiting(BoxFuture<Serving>),
+    Waiting(BoxFuture<NextStep>),
     /// A response of a [download](super::downloads), and what follows it.
-    Chunk(Response, BoxFuture<Serving>),
+    Chunk(Response, BoxFuture<NextStep>),
 }
 
 /// What a request does when it has its permit.
-type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<Serving> + Send>;
+type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<NextStep> + Send>;
 
-impl Serving {
+impl NextStep {
     /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
         Self::queued((GroupId::METADATA, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
@@ -99,7 +99,7 @@ struct Task {
     caller: Caller,
     charge: Arc<Charge>,
     permit: Option<Arc<Permit>>,
-    future: BoxFuture<Serving>,
+    future: BoxFuture<NextStep>,
     waker: Waker,
 }
 
@@ -169,12 +169,12 @@ impl Requests {
     }
 
     /// Adds the request with this id.
-    pub(super) fn add(&mut self, id: u64, charge: Charge, serving: Serving) {
+    pub(super) fn add(&mut self, id: u64, charge: Charge, step: NextStep) {
         let is_watch =
-            matches!(&serving, Serving::Queued((_, RequestKind::Watch | RequestKind::ForwardedWatch), ..));
+            matches!(&step, NextStep::Queued((_, RequestKind::Watch | RequestKind::ForwardedWatch), ..));
         self.unanswered += 1;
         self.watches += usize::from(is_watch);
-        self.advance(Caller { id, is_watch }, Arc::new(charge), serving);
+        self.advance(Caller { id, is_watch }, Arc::new(charge), step);
     }
 
     /// Adds a response to the output.
@@ -215,10 +215,10 @@ impl Requests {
         {
             polls += 1;
             let Some(task) = self.tasks.get_mut(&number) else { continue };
-            if let Poll::Ready(serving) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
+            if let Poll::Ready(step) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
                 && let Some(Task { caller, charge, permit, .. }) = self.tasks.remove(&number)
             {
-                self.advance(caller, charge, serving);
+                self.advance(caller, charge, step);
                 // The bytes of the reply must not seem to be free when the permit is dropped.
                 self.output.1.set(self.output.0.len());
                 drop(permit);
@@ -237,18 +237,18 @@ impl Requests {
         Some((frames.into(), charge))
     }
 
-    fn advance(&mut self, caller: Caller, charge: Arc<Charge>, serving: Serving) {
-        match serving {
-            Serving::Ready(response) => self.respond(caller, response),
-            Serving::Queued(lane, count, work) => self.lanes.push(lane, count, (caller, work), charge),
-            Serving::Waiting(future) => {
+    fn advance(&mut self, caller: Caller, charge: Arc<Charge>, step: NextStep) {
+        match step {
+            NextStep::Ready(response) => self.respond(caller, response),
+            NextStep::Queued(lane, count, work) => self.lanes.push(lane, count, (caller, work), charge),
+            NextStep::Waiting(future) => {
                 let number = self.spawn(caller, charge, None, future);
                 self.woken.push_back(number);
             }
-            Serving::Chunk(response, next) => {
+            NextStep::Chunk(response, next) => {
                 self.put(caller.id, &response);
 
-                self.advance(caller, charge, Serving::Waiting(next));
+                self.advance(caller, charge, NextStep::Waiting(next));
             }
         }
     }
@@ -265,7 +265,7 @@ impl Requests {
         caller: Caller,
         charge: Arc<Charge>,
         permit: Option<Arc<Permit>>,
-        future: BoxFuture<Serving>,
+        future: BoxFuture<NextStep>,
     ) -> u64 {
         self.next_number += 1;
         let waker = self.wakeups.waker(self.connection, self.next_number);

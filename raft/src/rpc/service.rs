@@ -9,12 +9,12 @@ use super::{
     admission::RequestKind,
     downloads::Downloads,
     group_service::{self, HEAD_BYTES},
-    requests::{Service, Serving},
+    requests::{NextStep, Service},
 };
 use crate::{
     admin::LocalServer as _,
     client::{ConnectionPool, Forwarder},
-    cluster::{Cluster, RepairSource, serve_locate},
+    cluster::{ClusterAgent, RepairSource, serve_announce},
     consensus::StorageError,
     group::GroupId,
     health::Kind,
@@ -28,7 +28,7 @@ use crate::{
 pub(crate) struct RpcService {
     context: Arc<ServerContext>,
     /// Empty until the metadata and the main group run.
-    pub(crate) cluster: OnceLock<Arc<Cluster>>,
+    pub(crate) cluster: OnceLock<Arc<ClusterAgent>>,
     forwarder: Arc<Forwarder>,
 
     downloads: Downloads,
@@ -40,22 +40,22 @@ pub(crate) struct RpcService {
 
 impl Service for RpcService {
     fn knows_predecessors(&self) -> bool {
-        self.context.metadata.is_current()
+        self.context.metadata.has_synced()
     }
 
     fn members(&self) -> Vec<String> {
         self.context.metadata.latest_addresses().into_values().collect()
     }
 
-    fn serve(&self, request: Request) -> Serving {
+    fn serve(&self, request: Request) -> NextStep {
         let (cluster, max_bytes) = (self.cluster.get().cloned(), self.max_bytes);
         // The log is taken only on the thread that reads it, because its last user closes it.
         let source =
             || RepairSource { context: Arc::clone(&self.context), cluster: self.cluster.get().cloned() };
         match (request, cluster) {
             // A server that has not started may be waiting for its repair, and the others may need its data for theirs.
-            (Request::Peer(PeerRequest::Locate { server, address }), _) => {
-                Serving::Ready(serve_locate(&self.context, server, &address))
+            (Request::Peer(PeerRequest::Announce { server, address }), _) => {
+                NextStep::Ready(serve_announce(&self.context, server, &address))
             }
             (Request::Peer(PeerRequest::Summaries(groups)), _) => {
                 let source = source();
@@ -74,11 +74,11 @@ impl Service for RpcService {
             (Request::Admin(AdminRequest::ServerStatus), None) => {
                 let damage =
                     self.context.conditions.list().into_iter().find(|it| it.kind == Kind::DataDamaged);
-                Serving::Ready(Response::InProgress(
+                NextStep::Ready(Response::InProgress(
                     damage.map_or("it is still starting".to_owned(), |it| it.message),
                 ))
             }
-            (_, None) => Serving::Ready(Response::NoReplica),
+            (_, None) => NextStep::Ready(Response::NoReplica),
             (Request::Group { group, request }, Some(cluster)) => {
                 group_service::serve(&cluster, group, request, Some(&self.forwarder), max_bytes)
             }
@@ -95,11 +95,11 @@ impl Service for RpcService {
                 self.on_disk_thread(move || Ok(cluster.promise_skip(group, index, round)))
             }
             (request @ Request::FindGroup { .. }, Some(cluster)) => {
-                Serving::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
-                    Serving::Ready(cluster.serve(request).await)
+                NextStep::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
+                    NextStep::Ready(cluster.serve(request).await)
                 })
             }
-            (request, Some(cluster)) => Serving::later(cluster.serve(request)),
+            (request, Some(cluster)) => NextStep::later(cluster.serve(request)),
         }
     }
 }
@@ -117,20 +117,20 @@ impl RpcService {
         }
     }
 
-    fn download(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) -> Serving {
+    fn download(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static) -> NextStep {
         self.downloads.begin(self.max_bytes.saturating_sub(HEAD_BYTES), write)
     }
 
     fn on_disk_thread(
         &self,
         serve: impl FnOnce() -> Result<Response, StorageError> + Send + 'static,
-    ) -> Serving {
+    ) -> NextStep {
         let (thread, (completion, ticket)) = (Arc::clone(&self.disk_thread), Completion::ticket());
         let respond = move || {
             let response = serve().unwrap_or_else(|error| Response::Failed(error.to_string()));
             completion.complete(Outcome::Applied(response));
         };
-        Serving::later(async move {
+        NextStep::later(async move {
             // If no thread can be started, the completion is dropped, which ends the ticket.
             let _started = thread.run(Box::new(respond));
             ticket.await.applied().unwrap_or(Response::Unknown)

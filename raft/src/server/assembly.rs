@@ -7,7 +7,7 @@ use slog::warn;
 use super::{Server, builder::Settings};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group},
-    cluster::{Cluster, EventLog, Workers},
+    cluster::{ClusterAgent, EventLog, Workers},
     data_dir::DataDir,
     env::{
         self,
@@ -18,7 +18,7 @@ use crate::{
     health::Conditions,
     log::{DiskLog, internals::OnDamage},
     logging,
-    metadata::Admission,
+    metadata::MemberInfo,
     node::{Host, StopReason, internals::Completion},
     repair::{Repairer, Scrubber},
     replica::{
@@ -27,8 +27,8 @@ use crate::{
     },
     rpc::{AdmissionControl, RpcServer, RpcService},
     transport::tcp::{Identity, TcpError, TcpTransport},
-    typed::{State, States},
-    util::resource_errors::is_shortage,
+    typed::{State, StateDirs},
+    util::resource_errors::is_exhausted,
 };
 
 /// The default for the maximum number of clients, if the process may open enough files.
@@ -39,10 +39,10 @@ const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const REPAIRS_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that belongs to a cluster, but is not running yet.
-pub(super) struct Admitted {
+pub(super) struct StartingServer {
     pub(super) settings: Settings,
     pub(super) directory: DataDir,
-    pub(super) admission: Admission,
+    pub(super) info: MemberInfo,
     /// The address of the server.
     pub(super) address: String,
     /// The events that the logger keeps.
@@ -53,7 +53,7 @@ pub(super) struct Admitted {
 pub(super) struct Threads {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
 
     rpc: Option<Arc<RpcServer>>,
     reconciler: Option<(Completion<()>, env::thread::JoinHandle<()>)>,
@@ -103,7 +103,7 @@ impl Drop for UnfinishedStart<'_> {
     }
 }
 
-impl Admitted {
+impl StartingServer {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let context = Arc::new(self.open_context()?);
@@ -134,19 +134,19 @@ impl Admitted {
             self.address = transport.local_address().to_string();
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
-        let metadata = Arc::new(MetadataCache::new(&self.admission, &self.address, peers));
+        let metadata = Arc::new(MetadataCache::new(&self.info, &self.address, peers));
 
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let failures = Arc::new(Failures::open(&self.directory, &logger)?);
-        failures.skips.learn(GroupId::MAIN, 0, &self.admission.skipped);
+        failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
         Ok(ServerContext {
-            server: self.admission.node(),
-            initial_members: self.admission.initial_members.clone(),
+            server: self.info.node(),
+            initial_members: self.info.initial_members.clone(),
             metadata,
             versions: Arc::default(),
             resources: RwLock::new(Some(NodeResources { log, host })),
             transport,
-            states: States::new(self.directory.shared_files(), self.directory.join("states")),
+            states: StateDirs::new(self.directory.shared_files(), self.directory.join("states")),
             read_threads: read_threads(),
             digests: Digests::new(self.settings.config.verify_interval),
             failures,
@@ -162,13 +162,13 @@ impl Admitted {
     /// The server can do without this file. It shows whether another server has lost its data, but such a server never
     /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
-        let (cluster, node) = (self.admission.cluster(), self.admission.node());
-        let identity = Identity { cluster, node, incarnation: self.directory.identity().store };
+        let (cluster, node) = (self.info.cluster(), self.info.node());
+        let identity = Identity { cluster, node, incarnation: self.directory.identity().dir_id };
         let bind =
             || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);
         let bound = match bind() {
             Err(TcpError::Incarnations { path, source })
-                if !is_shortage(&source) && source.kind() != io::ErrorKind::PermissionDenied =>
+                if !is_exhausted(&source) && source.kind() != io::ErrorKind::PermissionDenied =>
             {
                 warn!(
                     conditions.logger(),
@@ -246,7 +246,7 @@ impl Admitted {
         let _applied = metadata_replica.local_barrier().wait(Duration::from_secs(1));
         let (slots, group_config) = ([metadata, Arc::clone(slot)], self.main_config());
         let cluster =
-            Cluster::new(Arc::clone(context), slots, metadata_replica, pool, group_config, self.events);
+            ClusterAgent::new(Arc::clone(context), slots, metadata_replica, pool, group_config, self.events);
         cluster.metrics.add(Arc::clone(&repairer.metrics));
         cluster.metrics.add(control);
         context.transport.iter().for_each(|transport| cluster.metrics.add(transport.metrics()));
@@ -278,7 +278,7 @@ impl Admitted {
             let addresses = metadata.latest_addresses().into_iter();
             addresses.filter(|(node, _)| *node != own).map(|(_, address)| address).collect()
         };
-        let pin = ClusterPin::of_server(Some(self.admission.cluster()));
+        let pin = ClusterPin::of_server(Some(self.info.cluster()));
         ConnectionPool::new(self.settings.config.tcp.clone(), pin, others)
     }
 }

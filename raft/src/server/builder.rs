@@ -232,7 +232,7 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Joins as a learner, and stays one: a [read replica](crate::ServerBuilder::learner), which serves reads from its own
+    /// Joins as a learner, and stays one: a **read replica**, which serves reads from its own
     /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
     /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///

@@ -14,13 +14,13 @@ use crate::{
     group::GroupId,
     log::{DamagedEntries, internals::LogSummary},
     metadata::{
-        Admission, ClusterMetadata, GroupChange, GroupReply, InitialMember, InitialMembers, MemberChange,
-        MemberReply, MetadataCommand, MetadataReply, NewMember, Skip, Supersede,
+        ClusterMetadata, ForceNewCluster, GroupChange, GroupReply, InitialMember, InitialMembers,
+        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, Skip,
     },
     node::{Consistency, RefusalReason},
     protocol::{
         AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
-        ReplicaSummary, Reply, Request, Response, Routing, VersionSupport,
+        ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
     },
     sessions::{SessionId, SessionRefusal, SessionResponse, SystemCommand},
     util::codec::{decode, encode},
@@ -43,7 +43,7 @@ fn address(number: u64) -> String {
 }
 
 fn member(number: u64) -> InitialMember {
-    InitialMember { address: address(number), store: 1000 + number, created_ms: 1_700_000_000_000 }
+    InitialMember { address: address(number), dir_id: 1000 + number, created_ms: 1_700_000_000_000 }
 }
 
 fn initial_members() -> InitialMembers {
@@ -51,11 +51,11 @@ fn initial_members() -> InitialMembers {
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: address(4), store: 1004, takes_over: true, is_learner: true }
+    NewMember { address: address(4), dir_id: 1004, takes_over: true, is_learner: true }
 }
 
-fn admission() -> Admission {
-    Admission {
+fn member_info() -> MemberInfo {
+    MemberInfo {
         node: 4,
         initial_members: initial_members(),
         addresses: [(NodeId(1), address(1)), (NodeId(4), address(4))].into(),
@@ -81,7 +81,7 @@ fn operations() -> Vec<AdminCommand> {
 fn requests() -> Vec<Request> {
     let mut requests = vec![
         GroupRequest::Propose(Batch(vec!["command".into()])).to(GROUP),
-        GroupRequest::Routing.to(GROUP),
+        GroupRequest::Topology.to(GROUP),
         GroupRequest::AwaitLeader.to(GROUP),
         Request::FindGroup { name: "orders".to_owned(), must_exist: true },
     ];
@@ -123,7 +123,7 @@ fn peer_requests() -> Vec<PeerRequest> {
         PeerRequest::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         PeerRequest::Versions(vec![GROUP]),
         PeerRequest::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
-        PeerRequest::Locate { server: NodeId(1), address: address(1) },
+        PeerRequest::Announce { server: NodeId(1), address: address(1) },
         PeerRequest::Summaries(vec![GROUP]),
         PeerRequest::Entries { group: GROUP, first: 300, last: 301 },
         PeerRequest::State { group: GROUP, at_least: 300, is_chosen: true },
@@ -133,12 +133,12 @@ fn peer_requests() -> Vec<PeerRequest> {
         },
     ];
     let states = [
-        BootstrapState::Willing {
+        BootstrapState::Proposed {
             member: member(1),
             addresses: [address(1), address(2)].into(),
             has_given_up: false,
         },
-        BootstrapState::Bound { members: initial_members(), has_given_up: true },
+        BootstrapState::Prepared { members: initial_members(), has_given_up: true },
         BootstrapState::Created(initial_members()),
         BootstrapState::Joining,
     ];
@@ -216,9 +216,9 @@ fn group_responses() -> Vec<Response> {
         RefusalReason::VersionPending,
         RefusalReason::StateMachineFailed { index: 300 },
     ];
-    let mut responses = vec![Response::Routing(Routing {
+    let mut responses = vec![Response::Topology(Topology {
         members: vec![address(1), address(2)],
-        is_current: true,
+        has_synced: true,
         replicas: vec![address(2)],
         leader: Some(address(2)),
         has_replica: false,
@@ -250,7 +250,7 @@ fn responses() -> Vec<Response> {
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
         Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
-        Response::of(&admission()),
+        Response::of(&member_info()),
         Response::of(&(NodeId(1), [None, Some(replica_summary())], [NodeId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
         Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: 300 })]),
@@ -276,9 +276,10 @@ fn replica_summary() -> ReplicaSummary {
 }
 
 fn identities() -> Vec<IdentityFile> {
-    let member = |log| Stage::Member { admission: admission(), log };
-    let stages = [Stage::New, Stage::Bound(initial_members()), member(None), member(Some(7)), Stage::Removed];
-    stages.map(|stage| IdentityFile { store: 1004, created_ms: 1_700_000_000_000, stage }).into()
+    let member = |log| Stage::Member { info: member_info(), log };
+    let stages =
+        [Stage::New, Stage::Prepared(initial_members()), member(None), member(Some(7)), Stage::Removed];
+    stages.map(|stage| IdentityFile { dir_id: 1004, created_ms: 1_700_000_000_000, stage }).into()
 }
 
 fn create(name: &str) -> GroupChange {
@@ -301,9 +302,9 @@ fn skip(group: GroupId, generation: u64) -> GroupChange {
 fn metadata_commands() -> Vec<MetadataCommand> {
     let of_members = [
         MemberChange::Register(new_member()),
-        MemberChange::Settle { node: 4, generation: 0 },
-        MemberChange::Dismiss { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
-        MemberChange::Forget(2),
+        MemberChange::MarkConverged { node: 4, generation: 0 },
+        MemberChange::Decommission { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
+        MemberChange::Remove(2),
         MemberChange::CancelJoin(4),
         MemberChange::Replace { old: 2, new: 4 },
         MemberChange::Promote { node: 4, generation: 0 },
@@ -314,15 +315,15 @@ fn metadata_commands() -> Vec<MetadataCommand> {
         create("orders"),
         GroupChange::Remove(GROUP),
         GroupChange::Replace { group: GROUP, old: 1, new: 4 },
-        GroupChange::Settle { group: GROUP, generation: 2 },
+        GroupChange::MarkConverged { group: GROUP, generation: 2 },
         skip(GROUP, 2),
         GroupChange::EndSkipRound { group: GROUP, round: 1 },
     ];
     let groups = vec![(GroupId(2), GROUP)];
-    let mut commands = vec![MetadataCommand::Supersede(Supersede {
+    let mut commands = vec![MetadataCommand::ForceNewCluster(ForceNewCluster {
         predecessor: 7,
         node: 4,
-        store: 1004,
+        dir_id: 1004,
         clock_ms: CLOCK_MS,
         groups,
     })];
@@ -376,16 +377,19 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     let mut cluster = ClusterMetadata::new(&initial_members());
     cluster.predecessors.insert(7);
     let joins = MemberChange::Register(NewMember::new(&address(3), 1003));
-    for change in
-        [joins, MemberChange::Settle { node: 3, generation: 0 }, report_versions(1), report_versions(2)]
-    {
+    for change in [
+        joins,
+        MemberChange::MarkConverged { node: 3, generation: 0 },
+        report_versions(1),
+        report_versions(2),
+    ] {
         cluster.apply(MetadataCommand::Members(change));
     }
     for change in [
         create("orders"),
         create("payments"),
         GroupChange::Replace { group: GroupId(2), old: 1, new: 3 },
-        GroupChange::Settle { group: GroupId(2), generation: 4 },
+        GroupChange::MarkConverged { group: GroupId(2), generation: 4 },
         skip(GroupId(2), 4),
         GroupChange::Replace { group: GroupId(3), old: 1, new: 3 },
     ] {

@@ -4,7 +4,7 @@ use std::{any::type_name, sync::Arc, time::Duration};
 
 use crate::{
     client::Group,
-    cluster::Cluster,
+    cluster::ClusterAgent,
     error::ServerError,
     group::GroupId,
     node::internals::{ThreadRole, check_settings},
@@ -16,7 +16,7 @@ use crate::{
 /// Configures and starts groups on this server. [`Server::group`](super::Server::group) returns one.
 #[must_use = "call `start` to run the group"]
 pub struct GroupBuilder {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     names: Vec<String>,
     on: Vec<String>,
     timeout: Duration,
@@ -24,7 +24,7 @@ pub struct GroupBuilder {
 }
 
 impl GroupBuilder {
-    pub(super) fn new(cluster: &Arc<Cluster>, name: String) -> Self {
+    pub(super) fn new(cluster: &Arc<ClusterAgent>, name: String) -> Self {
         let (cluster, config) = (Arc::clone(cluster), cluster.config.for_named_group());
         Self { cluster, names: vec![name], on: Vec::new(), timeout: Duration::MAX, config }
     }

@@ -92,7 +92,7 @@ pub use self::{
 use crate::{
     admin::{Admin, GroupStatus, ServerStatus},
     client::Group,
-    cluster::Cluster,
+    cluster::ClusterAgent,
     consensus::NodeId,
     env::{sync::Mutex, thread},
     group::GroupId,
@@ -111,7 +111,7 @@ const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the 
 /// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
 pub struct Server<R> {
     main: Group<R>,
-    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<ClusterAgent>,
     threads: Arc<Mutex<Threads>>,
 }
 

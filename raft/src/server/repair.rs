@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::assembly::Admitted;
+use super::assembly::StartingServer;
 use crate::{
     client::ConnectionPool,
     cluster::{RemotePeers, discover},
@@ -11,7 +11,7 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::{Kind, raise},
-    repair::{Progress, Repairer},
+    repair::{RepairState, Repairer},
     replica::ServerContext,
     task::block_on,
     transport::Inbox,
@@ -32,7 +32,7 @@ impl Inbox for Discard {
     fn report_snapshot(&self, _node: NodeId, _status: SnapshotStatus) {}
 }
 
-impl Admitted {
+impl StartingServer {
     /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other servers can read this one's log.
     pub(super) fn repair(
         &self,
@@ -56,11 +56,11 @@ impl Admitted {
             let reason = match repairer
                 .round(&log, &groups, &peers)
                 .into_iter()
-                .find(|(_, it)| *it != Progress::Repaired)
+                .find(|(_, it)| *it != RepairState::Repaired)
             {
-                Some((_, Progress::Waiting(reason))) => reason,
-                Some((_, Progress::Underway | Progress::NeedsSnapshot { .. })) => continue,
-                Some((_, Progress::Repaired)) | None => {
+                Some((_, RepairState::Waiting(reason))) => reason,
+                Some((_, RepairState::Underway | RepairState::NeedsSnapshot { .. })) => continue,
+                Some((_, RepairState::Repaired)) | None => {
                     context.conditions.clear(Kind::DataDamaged);
                     return Ok(());
                 }

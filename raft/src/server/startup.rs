@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use slog::info;
 
 use super::{
-    assembly::{Admitted, listen_error},
+    assembly::{StartingServer, listen_error},
     builder::{BootstrapMode, Settings},
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     health::Conditions,
-    metadata::{Admission, NewMember},
+    metadata::{MemberInfo, NewMember},
     rpc::{AdmissionControl, RpcServer, Service},
     transport::tcp::{Identity, TcpTransport},
 };
@@ -27,8 +27,8 @@ const NO_ADDRESS: &str =
     "the server has no address: use `listen` to set the address at which the others reach it";
 
 impl Settings {
-    /// Does everything that must happen before the server runs, up to its admission to a cluster.
-    pub(super) fn enter_cluster(mut self) -> Result<Admitted, ServerError> {
+    /// Does everything that must happen before the server runs, until it belongs to a cluster.
+    pub(super) fn enter_cluster(mut self) -> Result<StartingServer, ServerError> {
         let mut address = self.own_address()?;
         let events = EventLog::default();
         self.logger = events.logger(self.logger);
@@ -38,28 +38,26 @@ impl Settings {
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);
-        let admission = self.admission(&mut directory, &mut address)?;
-        Ok(Admitted { settings: self, directory, admission, address, events })
+        let info = self.own_info(&mut directory, &mut address)?;
+        Ok(StartingServer { settings: self, directory, info, address, events })
     }
 
     /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
-    fn admission(&mut self, directory: &mut DataDir, address: &mut String) -> Result<Admission, ServerError> {
+    fn own_info(&mut self, directory: &mut DataDir, address: &mut String) -> Result<MemberInfo, ServerError> {
         match directory.identity().stage.clone() {
-            Stage::Member { admission, .. } if address.is_empty() && admission.addresses.len() > 1 => {
-                wrong(NO_ADDRESS)
-            }
-            Stage::Member { admission, .. } => Ok(admission),
+            Stage::Member { info, .. } if address.is_empty() && info.addresses.len() > 1 => wrong(NO_ADDRESS),
+            Stage::Member { info, .. } => Ok(info),
             Stage::Removed => Err(ServerError::Removed),
-            Stage::New | Stage::Bound(_) => {
-                let admission = self.create_or_join(directory, address)?;
-                let (node, servers) = (admission.node(), admission.addresses.len());
-                if admission.initial_members.node_of(directory.identity().store).is_some() {
+            Stage::New | Stage::Prepared(_) => {
+                let info = self.create_or_join(directory, address)?;
+                let (node, servers) = (info.node(), info.addresses.len());
+                if info.initial_members.node_of(directory.identity().dir_id).is_some() {
                     info!(self.logger, # "membership", "created a cluster; this server is {node} of {servers}");
                 } else {
                     info!(self.logger, # "membership", "joined a cluster of {servers} servers; this server is {node}");
                 }
-                directory.set_stage(Stage::Member { admission: admission.clone(), log: None })?;
-                Ok(admission)
+                directory.set_stage(Stage::Member { info: info.clone(), log: None })?;
+                Ok(info)
             }
         }
     }
@@ -90,8 +88,8 @@ impl Settings {
         let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
         let data = self.directory.display();
         let plan = match (&directory.identity().stage, &self.mode) {
-            (Stage::Member { admission, .. }, _) => {
-                let node = admission.node();
+            (Stage::Member { info, .. }, _) => {
+                let node = info.node();
                 info!(self.logger, # "start", "starting the server{at} with the data in {data}: it is {node} of its cluster");
                 return;
             }
@@ -128,7 +126,7 @@ impl Settings {
         &mut self,
         directory: &mut DataDir,
         address: &mut String,
-    ) -> Result<Admission, ServerError> {
+    ) -> Result<MemberInfo, ServerError> {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
                 "`take_over` needs a cluster: name one of its servers with `join`; without that, this server would create a \
@@ -152,7 +150,8 @@ impl Settings {
             *listen = chosen;
         }
         let (takes_over, is_learner) = (self.takes_over, self.is_learner);
-        let own = NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().store) };
+        let own =
+            NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().dir_id) };
         let pool = ConnectionPool::new(self.config.tcp.clone(), ClusterPin::of_server(None), Vec::new);
         let (timeout, logger, known, port) = (self.timeout, &self.logger, self.known_version, port.as_ref());
         let mut join = Join { pool, timeout, logger, directory, own, known, service, port, last_error: None };
@@ -160,8 +159,8 @@ impl Settings {
             BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone()]), Duration::ZERO),
             BootstrapMode::Create(addresses) if !is_learner => {
                 // This must be longer than the pause between two attempts of a node to connect to its peers.
-                let listens_for = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
-                join.bootstrap(&initial_addresses(addresses, address)?, listens_for)
+                let listen_time = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
+                join.bootstrap(&initial_addresses(addresses, address)?, listen_time)
             }
             BootstrapMode::Create(members) | BootstrapMode::Join(members) => join.join(members),
         }

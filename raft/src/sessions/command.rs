@@ -73,7 +73,7 @@ impl Default for SessionOptions {
 /// | `0x31` open | nonce, timeout in ms, window |
 /// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
 /// | `0x33` close | session |
-/// | `0x34` pass time | nothing |
+/// | `0x34` advance time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
@@ -103,14 +103,14 @@ pub enum SessionCommand {
     /// Closes a session before its timeout.
     Close(SessionId),
     /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
-    PassTime,
+    AdvanceTime,
 }
 
 const PLAIN: u8 = 0x30;
 const OPEN: u8 = 0x31;
 const APPLY: u8 = 0x32;
 const CLOSE: u8 = 0x33;
-const PASS_TIME: u8 = 0x34;
+const ADVANCE_TIME: u8 = 0x34;
 
 /// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
 const TIMESTAMP_BYTES: usize = 16;
@@ -123,7 +123,7 @@ impl SessionCommand {
     pub(crate) fn payload(&self) -> Option<&Bytes> {
         match self {
             Self::Plain(command) | Self::Apply { command, .. } => Some(command),
-            Self::Open { .. } | Self::Close(_) | Self::PassTime => None,
+            Self::Open { .. } | Self::Close(_) | Self::AdvanceTime => None,
         }
     }
 
@@ -140,7 +140,7 @@ impl SessionCommand {
                 Self::encode_apply(*session, *sequence, *first_outstanding, command)
             }
             Self::Close(session) => encode(CLOSE, &[session.index.0, session.nonce], b""),
-            Self::PassTime => encode(PASS_TIME, &[], b""),
+            Self::AdvanceTime => encode(ADVANCE_TIME, &[], b""),
         }
     }
 
@@ -169,7 +169,7 @@ impl SessionCommand {
     pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
         let mut rest = bytes.clone();
         let kind = rest.try_get_u8().map_err(|_| FormatError::Damaged)?;
-        if !(PLAIN..=PASS_TIME).contains(&kind) {
+        if !(PLAIN..=ADVANCE_TIME).contains(&kind) {
             return Err(FormatError::UnknownFormat(kind));
         }
         let decoded = Self::decode_fields(kind, &mut rest);
@@ -196,7 +196,7 @@ impl SessionCommand {
                 Self::Apply { session, sequence, first_outstanding, command: mem::take(rest) }
             }
             CLOSE => Self::Close(session(rest)?),
-            PASS_TIME => Self::PassTime,
+            ADVANCE_TIME => Self::AdvanceTime,
             _ => return None,
         };
         Some((command, timestamp))
@@ -256,7 +256,7 @@ mod tests {
                 &[128 + 44, 2, 9, 7, 2, b'd', b'o'],
             ),
             (SessionCommand::Close(SESSION), 0x33, &[128 + 44, 2, 9]),
-            (SessionCommand::PassTime, 0x34, &[]),
+            (SessionCommand::AdvanceTime, 0x34, &[]),
         ];
         let timestamp = [3, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         for (command, first, fields) in commands {

@@ -20,7 +20,7 @@ pub(crate) struct SystemState {
     /// The epoch of the group's [fencing tokens](crate::FencingToken).
     pub(crate) epoch: u64,
     /// Whether the user's state [was told](crate::Replicated::begin_epoch) of that epoch.
-    pub(crate) is_epoch_told: bool,
+    pub(crate) is_epoch_notified: bool,
     /// The active [version](crate::Replicated::VERSION) of the user's state.
     pub(crate) version: u32,
     /// The last version for which [`begin_version`](crate::Replicated::begin_version) was called.
@@ -70,7 +70,7 @@ impl SystemCommand {
 impl SystemState {
     /// Returns the state of a new group that begins with this epoch and this version.
     pub(crate) const fn new(epoch: u64, version: u32) -> Self {
-        Self { epoch, is_epoch_told: false, version, migrated: 1 }
+        Self { epoch, is_epoch_notified: false, version, migrated: 1 }
     }
 }
 

@@ -170,7 +170,7 @@ impl SessionTable {
                 self.close(session);
                 SessionResponse::Closed
             }
-            SessionCommand::PassTime => SessionResponse::Done,
+            SessionCommand::AdvanceTime => SessionResponse::Done,
         })
     }
 
@@ -234,15 +234,15 @@ impl SessionTable {
         id
     }
 
-    /// Ends a session. Returns whether it was open.
-    fn close(&mut self, id: SessionId) -> bool {
-        let Some(state) = self.sessions.get(&id) else { return false };
+    /// Ends a session, if it is open.
+    fn close(&mut self, id: SessionId) {
+        let Some(state) = self.sessions.get(&id) else { return };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
         assert!(was_to_end, "{id:?} has no end");
         let was_used = self.last_uses.remove(&(state.used, id));
         assert!(was_used, "{id:?} has no last use");
         state.responses.iter().for_each(|(sequence, response)| self.sizes.remove(id, *sequence, response));
-        self.sessions.remove_mut(&id)
+        self.sessions.remove_mut(&id);
     }
 
     /// Notes a command of a session at `index`, which acknowledges the responses below `first_outstanding`.

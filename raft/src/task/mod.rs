@@ -76,15 +76,15 @@ pub(crate) fn block_on_timeout<F: Future>(future: F, limit: Duration) -> Option<
 
 /// Returns a waker that calls `wake`.
 pub(crate) fn waker_of(wake: impl Fn() + Send + Sync + 'static) -> Waker {
-    struct Calls<F>(F);
+    struct FnWaker<F>(F);
 
-    impl<F: Fn()> Wake for Calls<F> {
+    impl<F: Fn()> Wake for FnWaker<F> {
         fn wake(self: Arc<Self>) {
             (self.0)();
         }
     }
 
-    Waker::from(Arc::new(Calls(wake)))
+    Waker::from(Arc::new(FnWaker(wake)))
 }
 
 /// Polls all futures together, and returns their results in the order in which they have ended.

@@ -15,7 +15,7 @@ use crate::{
 pub enum CallError {
     /// The command was refused, and will never take effect. Or the read was refused.
     #[error(transparent)]
-    NotAccepted(#[from] Refusal),
+    Refused(#[from] Refusal),
     /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
     /// The text says what is wrong with each server.
     #[error(
@@ -121,7 +121,7 @@ impl CallError {
     pub(crate) fn check<T>(outcome: Outcome<T>) -> Result<T, Self> {
         match outcome {
             Outcome::Applied(response) => Ok(response),
-            Outcome::NotAccepted(refusal) => Err(refusal.into()),
+            Outcome::Refused(refusal) => Err(refusal.into()),
             Outcome::Unknown(reason) => Err(Self::Unknown(reason)),
         }
     }
@@ -132,7 +132,7 @@ impl CallError {
     pub(crate) const UNDECIDED: Self = Self::Unknown(UnknownReason::Undecided);
 
     pub(crate) const fn refused(reason: RefusalReason) -> Self {
-        Self::NotAccepted(Refusal { reason, leader: None })
+        Self::Refused(Refusal { reason, leader: None })
     }
 
     pub(crate) fn unreachable() -> Self {
@@ -141,7 +141,7 @@ impl CallError {
 
     /// Returns the reason if a node has refused the request.
     pub(crate) const fn refusal_reason(&self) -> Option<RefusalReason> {
-        if let Self::NotAccepted(refusal) = self { Some(refusal.reason) } else { None }
+        if let Self::Refused(refusal) = self { Some(refusal.reason) } else { None }
     }
 
     /// Returns whether the command may have taken effect, or may still do so.
@@ -155,7 +155,7 @@ impl CallError {
             | Self::ReplyNotEncoded(_)
             | Self::ReplyDiscarded
             | Self::AlreadyReturned => true,
-            Self::NotAccepted(_)
+            Self::Refused(_)
             | Self::Unreachable(_)
             | Self::Unauthenticated(_)
             | Self::NoGroup(_)

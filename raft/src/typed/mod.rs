@@ -4,8 +4,8 @@
 
 mod call_error;
 mod on_disk;
-mod place;
 mod state;
+mod state_dir;
 #[cfg(test)]
 mod tests;
 
@@ -16,8 +16,8 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
-    place::{Place, States},
     state::{Database, UserState},
+    state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};
 pub use crate::node::{

@@ -17,12 +17,12 @@ use serde::{Serialize, de::DeserializeOwned};
 pub use self::snapshot::{DatabaseSnapshot, SnapshotFile};
 use self::{journal::Journal, snapshot::read_format};
 use super::{
-    Digest, Place, decode_command,
+    Digest, StateDir, decode_command,
     state::{Database, State, UserState, encode_reply},
     write_and_verify,
 };
 use crate::{
-    consensus::SnapshotWriter,
+    consensus::WriteSnapshotFn,
     node::{Commit, RestoreError, UnknownCommand, internals::wait_for_descriptor},
     sessions::Reply,
 };
@@ -206,7 +206,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     }
 }
 
-/// Starts a server or a group with a [`OnDiskStateMachine`] state.
+/// Starts a server or a group whose state is an [`OnDiskStateMachine`].
 ///
 /// ```no_run
 /// # use std::path::Path;
@@ -286,8 +286,8 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
         D::digest(view)
     }
 
-    fn open_in(self, place: Place) -> Result<Box<dyn UserState>, DatabaseError> {
-        Ok(Box::new(OnDiskAdapter::open(self, place)?))
+    fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
+        Ok(Box::new(OnDiskAdapter::open(self, dir)?))
     }
 }
 
@@ -297,7 +297,7 @@ const NOT_OPEN: &str = "the state could not be opened again";
 /// Passes the calls of a replica to an [`OnDiskStateMachine`], and manages its directory.
 struct OnDiskAdapter<D> {
     open: OnDisk<D>,
-    place: Place,
+    dir: StateDir,
     /// `None` after the state could not be opened again. The node has stopped then.
     state: Option<D>,
     journal: Journal,
@@ -308,10 +308,10 @@ struct OnDiskAdapter<D> {
 }
 
 impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
-    fn open(open: OnDisk<D>, place: Place) -> Result<Self, DatabaseError> {
-        place.enter()?;
-        let state = Some(open.open(&place.path)?);
-        Ok(Self { open, place, state, journal: Journal::default(), is_unfinished: false, may_reject: false })
+    fn open(open: OnDisk<D>, dir: StateDir) -> Result<Self, DatabaseError> {
+        dir.enter()?;
+        let state = Some(open.open(&dir.path)?);
+        Ok(Self { open, dir, state, journal: Journal::default(), is_unfinished: false, may_reject: false })
     }
 
     fn state(&mut self) -> Result<&mut D, DatabaseError> {
@@ -321,12 +321,12 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     /// Deletes the state, and replaces it with the one that `create` makes in the empty directory.
     fn replace(
         &mut self,
-        create: impl FnOnce(&OnDisk<D>, &Place) -> Result<D, DatabaseError>,
+        create: impl FnOnce(&OnDisk<D>, &StateDir) -> Result<D, DatabaseError>,
     ) -> Result<(), DatabaseError> {
         // Drop the state first, so that it closes its files.
         (self.state, self.is_unfinished) = (None, true);
-        self.place.empty()?;
-        let state = self.state.insert(create(&self.open, &self.place)?);
+        self.dir.empty()?;
+        let state = self.state.insert(create(&self.open, &self.dir)?);
         self.journal = Journal::replacing(state)?;
         Ok(())
     }
@@ -338,7 +338,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
     }
 
     fn replaces_records(&self) -> bool {
-        self.journal.begins_again()
+        self.journal.is_full()
     }
 
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError> {
@@ -346,7 +346,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         self.journal = journal;
         if records.is_empty() {
             // The directory may contain a part of a snapshot that was not restored completely.
-            self.replace(|open, place| open.open(&place.path))?;
+            self.replace(|open, dir| open.open(&dir.path))?;
         }
         Ok(records)
     }
@@ -364,9 +364,9 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
         self.state()?.sync()?;
-        self.place.sync()?;
+        self.dir.sync()?;
         if std::mem::take(&mut self.is_unfinished) {
-            self.place.finish()?;
+            self.dir.finish()?;
         }
         Ok(())
     }
@@ -403,18 +403,18 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         Some(self)
     }
 
-    fn snapshot(&self, is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
         let snapshot = self.state.as_ref().map_or_else(|| Err(NOT_OPEN.into()), D::snapshot);
         let snapshot = snapshot.map_err(|error| error.to_string());
-        let write: SnapshotWriter = Box::new(move |output| {
+        let write: WriteSnapshotFn = Box::new(move |output| {
             snapshot.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.write(output)
         });
         if !is_backup || !D::VERIFY_BACKUPS {
             return write;
         }
-        let (open, place) = (self.open.clone(), self.place.clone());
+        let (open, dir) = (self.open.clone(), self.dir.clone());
         Box::new(move |output| {
-            let directory = place.temporary_directory()?;
+            let directory = dir.temporary_directory()?;
             let (open, files, path) = (open.clone(), Arc::clone(&directory.files), directory.path.clone());
             let restore = move |input: &mut dyn Read| {
                 open.restore(read_format(input)?, &*files, &path, input).map(drop)
@@ -431,7 +431,7 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
     fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
         // Keep the old state if the snapshot belongs to a state in memory.
         let format = read_format(input).map_err(RestoreError::new)?;
-        self.replace(|open, place| open.restore(format, &*place.states.files, &place.path, input))
+        self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))
             .map_err(RestoreError::new)
     }
 }

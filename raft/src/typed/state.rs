@@ -12,10 +12,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     DatabaseError, Digest, EncodingError, Replicated, Typed, decode, decode_command, encode_to_vec,
-    encode_within, place::Place,
+    encode_within, state_dir::StateDir,
 };
 use crate::{
-    consensus::SnapshotWriter,
+    consensus::WriteSnapshotFn,
     node::{Commit, RestoreError, StateMachine, UnknownCommand},
     sessions::Reply,
 };
@@ -58,9 +58,9 @@ pub trait State: Clone + Send + 'static {
     /// If the database of a state on disk has failed.
     fn digest(view: &Self::View) -> Result<Option<Digest>, DatabaseError>;
 
-    /// Opens the state for a replica. Only a state on disk uses `place`.
+    /// Opens the state for a replica. Only a state on disk uses `dir`.
     #[doc(hidden)]
-    fn open_in(self, place: Place) -> Result<Box<dyn UserState>, DatabaseError>;
+    fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError>;
 
     /// Encodes the whole state, for a server that has no replica and wants to read it.
     #[doc(hidden)]
@@ -105,7 +105,7 @@ pub trait UserState: Send {
     /// state on disk shows its last commit.
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
 
-    fn snapshot(&self, is_backup: bool) -> SnapshotWriter;
+    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
 
@@ -162,7 +162,7 @@ impl<R: Replicated> State for R {
         Ok(Replicated::digest(view))
     }
 
-    fn open_in(self, _place: Place) -> Result<Box<dyn UserState>, DatabaseError> {
+    fn open_in(self, _dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
         Ok(Box::new(Typed::new(self)))
     }
 
@@ -206,7 +206,7 @@ impl<R: Replicated> UserState for Typed<R> {
         Ok(Box::new(self.state().clone()))
     }
 
-    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
         StateMachine::snapshot(self)
     }
 

@@ -57,7 +57,7 @@ pub struct Node {
     /// The last entry that the state machine has applied, if the core was not told about it yet.
     unreported_apply: Option<LogIndex>,
     /// The last entry that the state machine has, or that waits for it in `applies`.
-    handed_out: LogIndex,
+    dispatched: LogIndex,
     /// The state machine.
     pub machine: Machine,
     /// The membership when the disk was new.
@@ -95,7 +95,7 @@ impl Node {
             written: 0,
             applies: VecDeque::new(),
             unreported_apply: None,
-            handed_out: LogIndex::ZERO,
+            dispatched: LogIndex::ZERO,
             machine: Machine::default(),
             reads: Vec::new(),
             forwards: Vec::new(),
@@ -165,7 +165,7 @@ impl Node {
     /// Returns the last entry up to which the core has put all changes of membership in effect.
     #[must_use]
     pub fn changes_applied(&self) -> LogIndex {
-        self.memberships.keys().copied().fold(self.handed_out, LogIndex::max)
+        self.memberships.keys().copied().fold(self.dispatched, LogIndex::max)
     }
 
     /// Returns [`RawNode::settled`], or 0 if the node is down.
@@ -202,7 +202,7 @@ impl Node {
         self.forwards.append(&mut ready.forwards);
         self.transfers.append(&mut ready.transfers);
         if self.io_mode == IoMode::OnRequest {
-            self.answer_reads(&ready, self.handed_out);
+            self.answer_reads(&ready, self.dispatched);
             self.queue_applies(&mut ready);
             self.raw().advance_append_async(&ready);
             self.writes.push_back(ready);
@@ -235,14 +235,14 @@ impl Node {
 
     fn queue_applies(&mut self, ready: &mut Ready) {
         if let Some(snapshot) = ready.restore.take() {
-            self.handed_out = snapshot.last.index;
+            self.dispatched = snapshot.last.index;
             self.memberships.insert(snapshot.last.index, snapshot.membership.clone());
             self.applies.push_back(Apply::Restore(snapshot));
         }
         let changes = ready.conf_changes.drain(..);
         self.memberships.extend(changes.filter_map(|change| Some((change.id.index, change.result.ok()?))));
         for entries in ready.committed_entries.drain(..) {
-            self.handed_out = entries.last_id().expect("a run has entries").index;
+            self.dispatched = entries.last_id().expect("a run has entries").index;
             self.applies.push_back(Apply::Entries(entries));
         }
     }
@@ -386,8 +386,8 @@ impl Node {
         config.seed = config.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         config.applied = self.machine.index();
         let raw = RawNode::new(config, self.disk.clone(), discard_logger()).expect("the disk is sound");
-        self.handed_out = self.machine.index();
-        self.memberships = [(self.handed_out.max(self.snapshot_index()), raw.membership().clone())].into();
+        self.dispatched = self.machine.index();
+        self.memberships = [(self.dispatched.max(self.snapshot_index()), raw.membership().clone())].into();
         self.raw = Some(raw);
     }
 

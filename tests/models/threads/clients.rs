@@ -141,7 +141,7 @@ fn a_client_that_waits_for_a_change_of_the_status_misses_none() {
         let (notifier, status) = &*node;
         for change in 1..=2 {
             status.store(change, Ordering::Relaxed);
-            notifier.tell();
+            notifier.notify();
         }
         clients.into_iter().for_each(|client| client.join().unwrap());
     });

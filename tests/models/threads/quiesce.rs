@@ -92,7 +92,7 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
         receiver.join().unwrap();
         clock.join().unwrap();
         let is_quiesced = follower.run(&registration, is_quiesced);
-        // If the death was noticed before the quiesce notice arrived, the next turn of the failure detector would
+        // If the death was noticed before the quiesce notice arrived, the next tick of the failure detector would
         // notice it again.
         assert_eq!(is_quiesced, registration.ask(|_, detector| detector.has_notice));
     });

@@ -120,7 +120,7 @@ impl Worker {
 fn outcome(result: Result<u64, CallError>) -> Result<Outcome, CallError> {
     match result {
         Ok(number) => Ok(Outcome::Answered(number)),
-        Err(CallError::NotAccepted(_) | CallError::Unreachable(_)) => Ok(Outcome::Refused),
+        Err(CallError::Refused(_) | CallError::Unreachable(_)) => Ok(Outcome::Refused),
         Err(CallError::TimedOut | CallError::Unknown(_)) => Ok(Outcome::Unknown),
         Err(error) => Err(error),
     }

@@ -25,11 +25,6 @@ impl Log {
         self.awaits_repair = false;
     }
 
-    /// Whether the next committed entries wait until the state machine has applied earlier ones.
-    pub(crate) fn is_held_back(&self) -> bool {
-        self.restoring.is_some() || self.applying < self.applicable() && !self.has_applicable()
-    }
-
     /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored before, a crash could
     /// leave the state machine ahead of its log.
     pub(crate) fn has_restore(&self) -> bool {
@@ -60,10 +55,10 @@ impl Log {
         while self.applying < applicable {
             let first = self.applying.next();
             let bytes_left = max_bytes.saturating_sub(bytes);
-            let mut run = if self.runs.holds(first) {
-                self.runs.run_at(first).slice(first, applicable)
+            let mut run = if self.memory.holds(first) {
+                self.memory.run_at(first).slice(first, applicable)
             } else {
-                let last = applicable.min(self.runs.base().index);
+                let last = applicable.min(self.memory.base().index);
                 match stored_entries(&*self.storage, first, last, bytes_left) {
                     Err(StorageError::Damaged(_)) => {
                         self.awaits_repair = true;
@@ -143,12 +138,12 @@ impl Log {
             self.restoring = None;
         }
         let keep_after = self.applied.min(self.durable());
-        self.runs.release(keep_after, self.max_bytes_in_memory);
+        self.memory.release(keep_after, self.max_bytes_in_memory);
     }
 
     /// Drops the entries up to `last` from memory, as far as they are applied and durable.
     pub(crate) fn release(&mut self, last: LogIndex) {
-        self.runs.compact(last.min(self.applied).min(self.durable()));
+        self.memory.compact(last.min(self.applied).min(self.durable()));
     }
 
     /// Checks that the batches are those that were handed out and are not applied yet.

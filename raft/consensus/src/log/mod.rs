@@ -39,7 +39,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 // The fields are in memory in this order, as those of `Raft`, with those first that every commit touches.
 #[repr(C)]
 pub(super) struct Log {
-    runs: InMemoryLog,
+    memory: InMemoryLog,
     writes: Unstable,
     latest_change: LogIndex,
     committed: LogIndex,
@@ -97,7 +97,7 @@ impl Log {
         })?;
         Ok(Self {
             storage,
-            runs: InMemoryLog::after(last),
+            memory: InMemoryLog::after(last),
             writes: Unstable::after(last.index),
             snapshot: None,
             installing: None,
@@ -132,11 +132,11 @@ impl Log {
     }
 
     pub(super) fn last_id(&self) -> EntryId {
-        self.runs.last_id()
+        self.memory.last_id()
     }
 
     pub(super) fn last_index(&self) -> LogIndex {
-        self.runs.last_id().index
+        self.memory.last_id().index
     }
 
     pub(super) fn committed(&self) -> LogIndex {
@@ -198,7 +198,7 @@ impl Log {
 
     /// The term of the entry at `index`. `None` if it was compacted, or is after the end of the log.
     pub(super) fn term(&self, index: LogIndex) -> Result<Option<Term>, StorageError> {
-        if let Some(term) = self.runs.term(index) {
+        if let Some(term) = self.memory.term(index) {
             return Ok(Some(term));
         }
         if index > self.last_index() || self.is_installing() {
@@ -251,7 +251,7 @@ impl Log {
         if proposal.kind == EntryKind::ConfChange {
             self.latest_change = id.index;
         }
-        self.runs.push(proposal.into_entry(id));
+        self.memory.push(proposal.into_entry(id));
         id
     }
 
@@ -261,7 +261,7 @@ impl Log {
         // Only the leader of a term creates entries in it, and this node has just become the leader.
         debug_assert!(last.term < term, "the last entry {last} is of term {term} already");
         let id = EntryId { term, index: last.index.next() };
-        self.runs.push(Entry::noop(id));
+        self.memory.push(Entry::noop(id));
         id
     }
 
@@ -299,7 +299,7 @@ impl Log {
         if entries.may_hold_change() {
             self.latest_change = last_change(&entries).unwrap_or(self.latest_change);
         }
-        self.runs.replace_tail(previous, entries);
+        self.memory.replace_tail(previous, entries);
     }
 
     /// Advances the commit index to `index`. It never decreases (Figure 2: "increases monotonically"). Returns whether
@@ -317,7 +317,7 @@ impl Log {
         let last = snapshot.last;
         let committed = self.committed;
         assert!(last.index > committed, "the snapshot of {last} is not beyond the commit index {committed}");
-        self.runs = InMemoryLog::after(last);
+        self.memory = InMemoryLog::after(last);
         self.writes.install(last.index);
         self.latest_change = self.latest_change.min(last.index);
         self.committed = last.index;
@@ -332,9 +332,9 @@ impl Log {
     /// [`StorageError::Compacted`] if they are no longer in the log.
     pub(super) fn entries(&mut self, first: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         debug_assert!(first <= self.last_index(), "the log ends before {first}, at {}", self.last_index());
-        self.runs.close();
-        if self.runs.holds(first) {
-            let entries = self.runs.gather(first, max_bytes);
+        self.memory.close();
+        if self.memory.holds(first) {
+            let entries = self.memory.gather(first, max_bytes);
             debug_assert!(
                 entries.first_index() == Some(first),
                 "{entries} does not begin with entry {first}"
@@ -344,7 +344,7 @@ impl Log {
         if self.is_installing() {
             return Err(StorageError::Compacted(first));
         }
-        stored_entries(&*self.storage, first, self.runs.base().index, max_bytes)
+        stored_entries(&*self.storage, first, self.memory.base().index, max_bytes)
     }
 
     pub(super) fn snapshot_for_follower(&self) -> Result<Option<Snapshot>, StorageError> {
@@ -365,22 +365,22 @@ impl Log {
 
     /// The size of the entries in `first..=last` that are in memory.
     pub(super) fn bytes_in_memory(&mut self, first: LogIndex, last: LogIndex) -> usize {
-        self.runs.close();
-        self.runs.between(first, last).map(|run| run.bytes()).sum()
+        self.memory.close();
+        self.memory.between(first, last).map(|run| run.bytes()).sum()
     }
 
     pub(super) fn has_unwritten(&self) -> bool {
-        self.snapshot.is_some() || self.writes.handed_out() < self.last_index()
+        self.snapshot.is_some() || self.writes.dispatched() < self.last_index()
     }
 
     /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`. Returns the
     /// number of the write, and its snapshot.
     pub(super) fn take_unwritten(&mut self, entries: &mut Vec<Entries>) -> (u64, Option<Box<Snapshot>>) {
-        let first = self.writes.handed_out().next();
+        let first = self.writes.dispatched().next();
         let has_entries = first <= self.last_index();
         if has_entries {
-            self.runs.close();
-            self.runs.add_since(first, entries);
+            self.memory.close();
+            self.memory.add_since(first, entries);
             // If the write left out an entry, the log on disk would have a gap.
             let written = entries.first().and_then(Entries::first_index);
             debug_assert!(
@@ -429,7 +429,7 @@ impl Log {
         }
         // Storage may still have the replaced entries. So compare the first and the last entry of each write.
         let lacks = |index| match self.storage.term(index) {
-            Ok(term) => self.runs.term(index).is_some_and(|expected| expected != term),
+            Ok(term) => self.memory.term(index).is_some_and(|expected| expected != term),
             Err(error) => matches!(error, StorageError::Unavailable(_)),
         };
         let mut before = self.durable();
@@ -448,12 +448,12 @@ impl Log {
     }
 
     /// All writes up to this number are durable. Returns whether more of the log is durable than before.
-    pub(super) fn on_written(&mut self, number: u64) -> bool {
-        let is_news = self.writes.finish(number);
+    pub(super) fn on_persisted(&mut self, number: u64) -> bool {
+        let has_advanced = self.writes.finish(number);
         if self.installing.is_some_and(|last| self.durable() >= last.index) {
             self.installing = None;
         }
-        is_news
+        has_advanced
     }
 
     /// There is no change of membership after this index. There may be none at this index either, if it was
@@ -464,7 +464,7 @@ impl Log {
 
     /// Checks how the positions are related: see the picture at the beginning of this file.
     pub(super) fn check(&self) {
-        let (last, base, durable) = (self.last_index(), self.runs.base(), self.durable());
+        let (last, base, durable) = (self.last_index(), self.memory.base(), self.durable());
         let (committed, applying, applied) = (self.committed, self.applying, self.applied);
         // Only committed entries are applied (Figure 2).
         assert!(
@@ -482,9 +482,9 @@ impl Log {
             self.latest_change
         );
         assert!(
-            self.writes.handed_out() <= last,
+            self.writes.dispatched() <= last,
             "entry {} is written, and the log ends at {last}",
-            self.writes.handed_out()
+            self.writes.dispatched()
         );
         match self.installing {
             Some(snapshot) => {
@@ -518,13 +518,13 @@ impl Log {
                 applied < snapshot,
                 "{applied} is applied, and the state machine waits for the snapshot of {snapshot}"
             );
-            let is_handed_out = self.restore.is_none();
+            let is_dispatched = self.restore.is_none();
             assert!(
-                if is_handed_out { applying == snapshot } else { applying < snapshot },
-                "entry {applying} is handed out, and the snapshot of {snapshot} is handed out: {is_handed_out}"
+                if is_dispatched { applying == snapshot } else { applying < snapshot },
+                "entry {applying} is handed out, and the snapshot of {snapshot} is handed out: {is_dispatched}"
             );
         }
-        self.runs.check();
+        self.memory.check();
         self.writes.check();
         self.check_batches();
     }

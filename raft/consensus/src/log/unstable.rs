@@ -12,7 +12,7 @@ use crate::types::{LogIndex, Tick};
 pub(super) struct Unstable {
     next_number: u64,
     /// The last entry that was handed out to be written.
-    handed_out: LogIndex,
+    dispatched: LogIndex,
     /// The writes that are in progress and change the log, oldest first.
     pending: VecDeque<PendingWrite>,
     /// The log is durable up to this index.
@@ -34,7 +34,7 @@ impl Unstable {
     pub(super) fn after(last: LogIndex) -> Self {
         Self {
             next_number: 1,
-            handed_out: last,
+            dispatched: last,
             pending: VecDeque::new(),
             durable: last,
             replacing: 0,
@@ -47,8 +47,8 @@ impl Unstable {
         self.next_number
     }
 
-    pub(super) fn handed_out(&self) -> LogIndex {
-        self.handed_out
+    pub(super) fn dispatched(&self) -> LogIndex {
+        self.dispatched
     }
 
     /// The index up to which the current log is durable.
@@ -68,7 +68,7 @@ impl Unstable {
     /// The entries from `index` on are replaced.
     pub(super) fn truncate(&mut self, index: LogIndex) {
         self.replacing = self.next_number;
-        self.handed_out = self.handed_out.min(index.previous());
+        self.dispatched = self.dispatched.min(index.previous());
         self.durable = self.durable.min(index.previous());
         // Writes that are in progress now only count for the entries before `index`.
         for write in &mut self.pending {
@@ -96,15 +96,15 @@ impl Unstable {
     /// A snapshot replaces the log up to `index`. Until it is written, nothing counts as durable.
     pub(super) fn install(&mut self, index: LogIndex) {
         self.truncate(LogIndex(1));
-        self.handed_out = index;
+        self.dispatched = index;
     }
 
     /// Starts a write of all entries up to `last`, and returns its number.
     pub(super) fn begin(&mut self, last: LogIndex) -> u64 {
-        debug_assert!(last >= self.handed_out, "a write up to {last} follows one up to {}", self.handed_out);
+        debug_assert!(last >= self.dispatched, "a write up to {last} follows one up to {}", self.dispatched);
         let number = self.begin_without_entries();
         self.pending.push_back(PendingWrite { number, last });
-        self.handed_out = last;
+        self.dispatched = last;
         number
     }
 
@@ -134,10 +134,10 @@ impl Unstable {
 
     /// Checks that the writes follow one another, between what is durable and what was handed out.
     pub(super) fn check(&self) {
-        let Self { durable, handed_out, next_number, .. } = self;
+        let Self { durable, dispatched, next_number, .. } = self;
         assert!(
-            durable <= handed_out,
-            "{durable} is durable, and only {handed_out} was handed out to be written"
+            durable <= dispatched,
+            "{durable} is durable, and only {dispatched} was handed out to be written"
         );
         let (Some(first), Some(last)) = (self.pending.front(), self.pending.back()) else { return };
         assert!(
@@ -157,7 +157,7 @@ impl Unstable {
             first.number,
             first.last
         );
-        assert!(last.last <= *handed_out, "write {} ends at {}, beyond {handed_out}", last.number, last.last);
+        assert!(last.last <= *dispatched, "write {} ends at {}, beyond {dispatched}", last.number, last.last);
     }
 }
 

@@ -143,13 +143,13 @@ impl Progress {
 
     /// The follower has acknowledged everything up to `matched`. Returns whether this is more than before.
     pub(crate) fn on_accepted(&mut self, matched: LogIndex) -> bool {
-        let is_news = matched > self.matched;
+        let has_advanced = matched > self.matched;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched.next());
         if let ProgressState::Replicate { inflight } = &mut self.state {
             inflight.free_to(matched);
         }
-        is_news
+        has_advanced
     }
 
     /// Whether an acknowledgement up to `matched` can be the answer to the probe. If so, the follower has the entry

@@ -59,11 +59,6 @@ impl Raft {
         self.leave_joint_if_due() || self.log.has_applicable()
     }
 
-    /// Whether this node is waiting for more entries to be applied.
-    pub(crate) fn awaits_applied(&self) -> bool {
-        self.is_changing_membership() || self.log.is_held_back()
-    }
-
     /// Whether a write is in progress that changes the log or the vote. Other writes have no consequences.
     #[inline]
     pub(crate) fn awaits_write(&self) -> bool {
@@ -72,10 +67,10 @@ impl Raft {
 
     /// The write with this number is durable, and so are all earlier ones. Returns whether this has produced new work.
     #[inline]
-    pub(crate) fn on_written(&mut self, number: u64) -> bool {
-        let is_more_durable = self.log.on_written(number);
+    pub(crate) fn on_persisted(&mut self, number: u64) -> bool {
+        let is_more_durable = self.log.on_persisted(number);
         let is_vote_durable = self.count_own_vote(number);
-        self.on_vote_written(number);
+        self.on_vote_persisted(number);
         let before = self.log.committed();
         if is_more_durable {
             self.advance_commit(self.log.durable());

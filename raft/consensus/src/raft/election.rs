@@ -256,9 +256,9 @@ impl Raft {
         // §5.4.1: the voter denies its vote if its own log is more up to date.
         let candidate_is_current = self.accepts(candidacy);
         // If the leader itself has asked the candidate to start the election, it has no lease any more.
-        let is_at_liberty = transfer || !self.is_bound_by_lease();
+        let lease_allows = transfer || !self.is_bound_by_lease();
 
-        let may_vote = is_at_liberty
+        let may_vote = lease_allows
             && !self.has_lost_entries()
             && !self.log.is_installing()
             && !self.is_known_non_member(candidate, candidacy.committed);
@@ -302,8 +302,8 @@ impl Raft {
         }
         debug!(self.logger, "{from} knows entry {committed} to be committed -> commit");
         self.log.commit_to(committed.index);
-        let stands = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
-        if stands && self.log.has_unapplied_change()? {
+        let is_campaigning = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
+        if is_campaigning && self.log.has_unapplied_change()? {
             debug!(self.logger, "a change of membership is among it -> stand no more until it is applied");
             self.become_follower(self.term, None);
         }
@@ -312,7 +312,7 @@ impl Raft {
 
     /// Resets the election timer when a vote is durable, because that is when the vote is sent. Otherwise, a node with
     /// a slow disk would start an election against the leader that it has just helped to elect.
-    pub(crate) fn on_vote_written(&mut self, written: u64) {
+    pub(crate) fn on_vote_persisted(&mut self, written: u64) {
         let next = self.log.next_write();
         debug_assert!(
             self.vote_write <= Some(next),

@@ -35,21 +35,21 @@ use crate::{
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MatchedPrefix {
     /// Up to here, appends have shown that the logs are equal, since this node has started.
-    pub(crate) shown: LogIndex,
+    pub(crate) verified: LogIndex,
     /// Up to here, the leader has called this log committed, so it assumes that the logs are equal.
-    pub(crate) claimed: LogIndex,
+    pub(crate) leader_match: LogIndex,
 }
 
 impl MatchedPrefix {
     /// An append, or a snapshot, shows that the logs are equal up to `index`.
     pub(crate) fn extend_to(&mut self, index: LogIndex) {
-        self.shown = self.shown.max(index);
+        self.verified = self.verified.max(index);
     }
 
     /// The leader has replaced everything after `index`. It had shown that the logs are equal beyond that only if it is
     /// faulty.
     pub(crate) fn truncate_to(&mut self, index: LogIndex) {
-        self.shown = self.shown.min(index);
+        self.verified = self.verified.min(index);
     }
 }
 

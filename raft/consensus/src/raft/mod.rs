@@ -82,7 +82,7 @@ pub(super) struct Raft {
     pub(super) config: Config,
 
     pub(super) vote: Option<NodeId>,
-    /// Up to this index, changes of membership were settled when this node last led: see `membership.rs`.
+    /// Up to this index, changes of membership were settled when this node last led: see `conf_change.rs`.
     pub(super) settled: LogIndex,
     /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a leader again.
     pub(super) awaited_transfer: Option<PendingTransfer>,

@@ -37,11 +37,11 @@ impl Raft {
             (self.log.committed(), self.role.as_leader().map_or(0, |l| l.uncommitted_bytes));
         debug_assert!(
             !can_quiesce || committed == last,
-            "a node rests, and {committed} of {last} entries are committed"
+            "a node quiesces, and {committed} of {last} entries are committed"
         );
         debug_assert!(
             !can_quiesce || uncommitted == 0,
-            "a leader rests, and {uncommitted} bytes are not committed"
+            "a leader quiesces, and {uncommitted} bytes are not committed"
         );
         can_quiesce
     }

@@ -109,7 +109,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         let (last, committed) = (self.log.last_index(), self.log.committed());
         let (from, term, now) = (self.id, self.term, self.now);
-        let mut piece = None;
+        let mut batch = None;
         for (to, progress) in leader.progress.iter_mut() {
             if progress.empty_append == EmptyAppend::Due
                 && let Some(message) = empty_append(progress, last, &self.log)?
@@ -117,7 +117,7 @@ impl Raft {
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
             while progress.wants_append(last) {
-                match next_append(progress, &mut piece, &mut self.log, &self.config, now)? {
+                match next_append(progress, &mut batch, &mut self.log, &self.config, now)? {
                     Some(message) => self.outbox.immediate.push(Envelope { from, to, term, message }),
                     None => break,
                 }
@@ -162,7 +162,7 @@ impl Raft {
             if previous.index == committed {
                 self.require_same_committed(leader, previous)?;
             }
-            if previous.index <= self.matched_prefix.claimed {
+            if previous.index <= self.matched_prefix.leader_match {
                 self.on_loss(leader, previous.index);
             }
             return Ok(self.reject_append(leader, previous)?);
@@ -281,11 +281,11 @@ impl Raft {
             self.on_loss(from, commit);
             return Err(StepError::CommitBeyondLog { from, commit, last });
         }
-        if commit > self.matched_prefix.shown.max(self.log.committed()) {
-            self.matched_prefix.claimed = self.matched_prefix.claimed.max(commit);
+        if commit > self.matched_prefix.verified.max(self.log.committed()) {
+            self.matched_prefix.leader_match = self.matched_prefix.leader_match.max(commit);
             self.ask_for_append(from);
         }
-        self.log.commit_to(commit.min(self.matched_prefix.shown));
+        self.log.commit_to(commit.min(self.matched_prefix.verified));
         Ok(())
     }
 
@@ -311,7 +311,7 @@ impl Raft {
             return Ok(());
         };
         progress.recent_active = true;
-        let is_news = progress.on_accepted(matched);
+        let has_advanced = progress.on_accepted(matched);
         let has_snapshot = matches!(progress.state, ProgressState::Snapshot { .. })
             && progress.matched >= progress.covered();
         let can_go_on = match &progress.state {
@@ -328,7 +328,7 @@ impl Raft {
             // The log was compacted further while the snapshot was on its way, so the follower needs a newer snapshot.
             progress.on_snapshot_status(SnapshotStatus::Finish, now);
         }
-        if is_news {
+        if has_advanced {
             self.advance_commit(matched);
             self.advance_transfer();
         }
@@ -455,7 +455,7 @@ fn next_append(
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
     let index = progress.next.previous();
-    if latest.as_ref().is_none_or(|piece| piece.previous.index != index) {
+    if latest.as_ref().is_none_or(|batch| batch.previous.index != index) {
         *latest = match batch_after(index, log, config.max_message_bytes) {
             Err(StorageError::Damaged(_)) => {
                 // Try again when the follower has answered the next heartbeat.
@@ -466,12 +466,12 @@ fn next_append(
             batch => batch?,
         };
     }
-    let Some(piece) = latest else { return snapshot_for(progress, log, now) };
-    debug_assert!(piece.previous.index == index, "entry {} is sent, and not the next one", piece.previous);
-    progress.on_append_sent(piece.last, piece.bytes);
+    let Some(batch) = latest else { return snapshot_for(progress, log, now) };
+    debug_assert!(batch.previous.index == index, "entry {} is sent, and not the next one", batch.previous);
+    progress.on_append_sent(batch.last, batch.bytes);
     let commit = log.committed();
-    progress.commit_sent = progress.commit_sent.max(commit.min(piece.last));
-    let AppendBatch { previous, entries, .. } = piece;
+    progress.commit_sent = progress.commit_sent.max(commit.min(batch.last));
+    let AppendBatch { previous, entries, .. } = batch;
     Ok(Some(Message::AppendRequest { previous: *previous, entries: entries.clone(), commit }))
 }
 

@@ -1,7 +1,7 @@
 //! The roles of a node: follower, pre-candidate, candidate and leader, and the transitions between them (Figure 4).
 //!
 //! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote change
-//! only in this file, and nothing is sent here.
+//! only in this file, except that `on_loss` restores a lost vote. Nothing is sent here.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -55,7 +55,7 @@ pub(crate) struct Leader {
     /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the transfer was
     /// given up, and then the voters do not wait until a lease has ended. So from then on this leader has no lease.
     pub(crate) has_sent_timeout_now: bool,
-    /// Until this entry is committed, the latest changes of membership are not settled: see `membership.rs`.
+    /// Until this entry is committed, the latest changes of membership are not settled: see `conf_change.rs`.
     pub(crate) settling: Option<LogIndex>,
     /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and all
     /// earlier ones are not.

@@ -15,7 +15,7 @@ pub use writer::StorageWriter;
 #[cfg(feature = "std")]
 pub use {
     memory::MemStorage,
-    saver::{SnapshotSaver, SnapshotWriter},
+    saver::{SnapshotSaver, WriteSnapshotFn},
     snapshot_data::SnapshotSource,
 };
 

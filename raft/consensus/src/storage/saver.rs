@@ -18,7 +18,7 @@ pub trait SnapshotSaver: Send {
         &self,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError>;
 }
 
@@ -30,7 +30,7 @@ impl SnapshotSaver for MemorySaver {
         &self,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError> {
         let mut data = Vec::new();
         write(&mut data)?;
@@ -43,4 +43,4 @@ impl SnapshotSaver for MemorySaver {
 ///
 /// It may be called more than once, for example if a connection was interrupted. It must write the same bytes each
 /// time.
-pub type SnapshotWriter = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send>;
+pub type WriteSnapshotFn = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send>;

@@ -354,7 +354,7 @@ fn applying_an_entry_that_was_not_handed_out_is_an_error() {
     let node = cluster.node(3);
     node.raw.advance_append_async(&ready);
     node.raw.advance_apply_to(LogIndex(2));
-    assert_eq!(node.usage_error(), UsageError::NotHandedOut { index: LogIndex(2), handed_out: LogIndex(1) });
+    assert_eq!(node.usage_error(), UsageError::NotDispatched { index: LogIndex(2), dispatched: LogIndex(1) });
 }
 
 #[test]

@@ -74,9 +74,9 @@ impl BlockingPool {
 
     /// Cancels the task with this number, unless it has begun.
     pub fn cancel(&self, number: u64) {
-        let called_off = self.state.lock().waiting.remove(&number);
+        let cancelled = self.state.lock().waiting.remove(&number);
         // Drop this after the lock is released.
-        drop(called_off);
+        drop(cancelled);
     }
 
     fn work(&self) {

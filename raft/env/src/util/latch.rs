@@ -8,34 +8,34 @@ use crate::sync::{Condvar, Mutex};
 pub struct LatchGuard(Arc<End>);
 
 /// Held by the thread that waits for the end.
-pub struct Ended(Arc<End>);
+pub struct Latch(Arc<End>);
 
 #[derive(Default)]
 struct End {
-    has_come: Mutex<bool>,
-    news: Condvar,
+    is_done: Mutex<bool>,
+    changed: Condvar,
 }
 
 impl LatchGuard {
-    pub fn new() -> (Self, Ended) {
+    pub fn new() -> (Self, Latch) {
         let end = Arc::<End>::default();
-        (Self(Arc::clone(&end)), Ended(end))
+        (Self(Arc::clone(&end)), Latch(end))
     }
 }
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
-        *self.0.has_come.lock() = true;
-        self.0.news.notify_all();
+        *self.0.is_done.lock() = true;
+        self.0.changed.notify_all();
     }
 }
 
-impl Ended {
+impl Latch {
     /// Waits for the end, at most for `timeout`. Returns whether the work has ended.
     pub fn wait(&self, timeout: Duration) -> bool {
-        let mut has_come = self.0.has_come.lock();
-        let _timed_out = self.0.news.wait_while_for(&mut has_come, |has_come| !*has_come, timeout);
-        *has_come
+        let mut is_done = self.0.is_done.lock();
+        let _timed_out = self.0.changed.wait_while_for(&mut is_done, |is_done| !*is_done, timeout);
+        *is_done
     }
 }
 

@@ -8,25 +8,25 @@ use crate::sync::{Condvar, Mutex};
 #[derive(Default)]
 pub struct Notifier {
     /// A thread holds this from its check until it waits. Otherwise it could miss a change in between.
-    looking: Mutex<()>,
-    came: Condvar,
+    checking: Mutex<()>,
+    changed: Condvar,
 }
 
 impl Notifier {
     /// Wakes all threads that wait. Call this after the change has been published.
-    pub fn tell(&self) {
-        drop(self.looking.lock());
-        self.came.notify_all();
+    pub fn notify(&self) {
+        drop(self.checking.lock());
+        self.changed.notify_all();
     }
 
-    /// Calls `look` until it breaks with a result. Calls it at once, after each change, and after the duration that it
+    /// Calls `check` until it breaks with a result. Calls it at once, after each change, and after the duration that it
     /// has returned.
-    pub fn wait_for<T>(&self, mut look: impl FnMut() -> ControlFlow<T, Duration>) -> T {
-        let mut looking = self.looking.lock();
+    pub fn wait_for<T>(&self, mut check: impl FnMut() -> ControlFlow<T, Duration>) -> T {
+        let mut checking = self.checking.lock();
         loop {
-            match look() {
+            match check() {
                 ControlFlow::Break(found) => return found,
-                ControlFlow::Continue(timeout) => drop(self.came.wait_for(&mut looking, timeout)),
+                ControlFlow::Continue(timeout) => drop(self.changed.wait_for(&mut checking, timeout)),
             }
         }
     }

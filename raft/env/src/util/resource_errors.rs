@@ -11,7 +11,7 @@ use std::{
 use crate::is_out_of_descriptors;
 
 /// Returns whether a call failed only because of a shortage, so that it may succeed later.
-pub fn is_shortage(error: &io::Error) -> bool {
+pub fn is_exhausted(error: &io::Error) -> bool {
     let is_full = matches!(
         error.kind(),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge | ErrorKind::OutOfMemory
@@ -21,7 +21,7 @@ pub fn is_shortage(error: &io::Error) -> bool {
 
 /// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
 pub fn is_damage(error: &io::Error) -> bool {
-    !is_shortage(error) && error.kind() != ErrorKind::PermissionDenied
+    !is_exhausted(error) && error.kind() != ErrorKind::PermissionDenied
 }
 
 /// Returns whether a call failed because the process or the system has no free file descriptor.
@@ -41,8 +41,8 @@ mod tests {
         #[error("cannot open a file")]
         struct Named(#[source] io::Error);
         let named = |number: rustix::io::Errno| io::Error::other(Named(number.into()));
-        assert!(is_shortage(&named(rustix::io::Errno::MFILE)));
-        assert!(!is_shortage(&named(rustix::io::Errno::IO)));
+        assert!(is_exhausted(&named(rustix::io::Errno::MFILE)));
+        assert!(!is_exhausted(&named(rustix::io::Errno::IO)));
     }
 
     #[test]
@@ -51,10 +51,10 @@ mod tests {
             assert!(is_out_of_descriptors(&passing.into()), "{passing}");
         }
         for passing in [rustix::io::Errno::NOSPC, rustix::io::Errno::NOMEM, rustix::io::Errno::DQUOT] {
-            assert!(is_shortage(&passing.into()), "{passing}");
+            assert!(is_exhausted(&passing.into()), "{passing}");
         }
         for broken in [rustix::io::Errno::IO, rustix::io::Errno::ROFS, rustix::io::Errno::ACCESS] {
-            assert!(!is_shortage(&broken.into()), "{broken}");
+            assert!(!is_exhausted(&broken.into()), "{broken}");
         }
     }
 }

@@ -78,16 +78,16 @@ pub(crate) enum Change {
     /// The new entries replace those from the same index on.
     Append,
     /// Makes a snapshot the current one, and removes entries from the beginning.
-    Compact(Mark),
+    Compact(LogStart),
     /// Replaces the whole log: for a new group, for a snapshot from the leader, and for a copy that frees an old segment.
-    Install(Mark),
+    Install(LogStart),
     /// Removes the entries from this one on.
     Truncate(LogIndex),
 }
 
 /// The beginning of a group's log.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct LogStart {
     /// The last entry of the current snapshot, or [`EntryId::ZERO`] if there is none.
     pub(crate) snapshot: EntryId,
     /// The entry before the first one in the log.
@@ -182,8 +182,8 @@ impl GroupFrame {
         Some(self)
     }
 
-    pub(crate) const fn mark(&self) -> Option<&Mark> {
-        if let Change::Compact(mark) | Change::Install(mark) = &self.change { Some(mark) } else { None }
+    pub(crate) const fn start(&self) -> Option<&LogStart> {
+        if let Change::Compact(start) | Change::Install(start) = &self.change { Some(start) } else { None }
     }
 
     pub(crate) fn entries_bytes(&self) -> u64 {
@@ -202,7 +202,7 @@ impl GroupFrame {
     }
 }
 
-impl Mark {
+impl LogStart {
     /// Returns the last entry of the current snapshot, if there is one.
     pub(crate) fn snapshot(&self) -> Option<EntryId> {
         Some(self.snapshot).filter(|last| last.index > LogIndex::ZERO)

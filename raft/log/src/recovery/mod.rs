@@ -72,14 +72,14 @@ impl Listing {
 
 /// How to read a log.
 #[derive(Clone, Copy)]
-pub(super) struct Reading {
+pub(super) struct ReadOptions {
     pub(super) mode: OpenMode,
     pub(super) on_damage: OnDamage,
     /// The id that the log should have. It helps if headers are lost, or belong to different logs.
     pub(super) expected: Option<u64>,
 }
 
-impl Reading {
+impl ReadOptions {
     /// Finds what a server would find.
     pub(super) const READ_ONLY: Self =
         Self { mode: OpenMode::Read, on_damage: OnDamage::Repair, expected: None };
@@ -115,12 +115,12 @@ impl Replay {
     pub(super) fn read(
         files: &dyn FileSystem,
         listing: &Listing,
-        reading: Reading,
+        options: ReadOptions,
         visit: &mut dyn FnMut(&Segment, &Write),
     ) -> Result<Self, OpenError> {
         let mut replay = Self::default();
-        let mut segments = replay.open_segments(files, listing, reading)?;
-        if was_rotating(&segments, reading.on_damage)? {
+        let mut segments = replay.open_segments(files, listing, options)?;
+        if was_rotating(&segments, options.on_damage)? {
             segments.pop();
         }
         let mut expected = FIRST_SEQUENCE;
@@ -131,7 +131,7 @@ impl Replay {
             }
             expected = segment.sequence().saturating_add(1);
             let next = segments.get(at + 1).filter(|next| next.sequence() == expected);
-            let walk = Walk::new(segment, next.map(|next| next.header.previous_end.data), reading.on_damage)?;
+            let walk = Walk::new(segment, next.map(|next| next.header.previous_end.data), options.on_damage)?;
             replay.replay_segment(segment, walk, visit)?;
         }
         // A segment that has not been opened may contain the end.
@@ -149,12 +149,12 @@ impl Replay {
         &mut self,
         files: &dyn FileSystem,
         listing: &Listing,
-        reading: Reading,
+        options: ReadOptions,
     ) -> Result<Vec<Arc<Segment>>, OpenError> {
         let mut opened = Vec::new();
         for &sequence in &listing.segments {
             let path = FileName::Segment(sequence).path(&listing.directory);
-            let file = files.open(&path, reading.mode).and_then(|file| Ok((file.size()?, file)));
+            let file = files.open(&path, options.mode).and_then(|file| Ok((file.size()?, file)));
             let Some((size, file)) = self.or_gap(sequence, file.context("open", &path))? else { continue };
             let header = self.or_gap(sequence, Header::read(&*file, &path, size, sequence))?;
             if header.is_some_and(|header| size < header.size) {
@@ -163,7 +163,7 @@ impl Replay {
             opened.push((sequence, path, file, size, header));
         }
         let logs: Vec<_> = opened.iter().filter_map(|(.., header)| Some(header.as_ref()?.log)).collect();
-        let expected = reading.expected.filter(|expected| logs.is_empty() || logs.contains(expected));
+        let expected = options.expected.filter(|expected| logs.is_empty() || logs.contains(expected));
         self.log = expected.or(logs.first().copied());
         let mut segments = Vec::new();
         for (sequence, path, file, size, header) in opened {
@@ -265,7 +265,7 @@ impl Replay {
                 let what = format!("entry {index} of {} does not match its checksum", group.id);
                 return Err(Damage::new(&segment.path, position.offset(), what).into());
             }
-            let Some(last) = state.mark.snapshot() else { continue };
+            let Some(last) = state.start.snapshot() else { continue };
             match SnapshotFile::open(files, directory, Owner { log, group: group.id }, last)
                 .and_then(|file| file.check())
             {
@@ -296,8 +296,8 @@ fn was_rotating(segments: &[Arc<Segment>], on_damage: OnDamage) -> Result<bool, 
 pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
     let mut state = group.state.write();
     let damage = |what| Err(Damage::new(directory, 0, format!("{}: {what}", group.id)).into());
-    if !state.is_whole() {
-        let (expected, found) = (state.mark.base, state.base());
+    if !state.is_complete() {
+        let (expected, found) = (state.start.base, state.base());
         return damage(format!("the log should continue after {expected}, but continues after {found}"));
     }
     let (commit, last) = (state.hard_state.commit, state.last_id().index);

@@ -1,4 +1,4 @@
-//! Reads the writes of one segment in order, and tells the end of the log from a loss. `docs/design.md` has the argument.
+//! Reads the writes of one segment in order, and distinguishes the end of the log from lost writes. `docs/design.md` has the argument.
 //!
 //! After the last record, the walk looks at the next **slot** in both zones:
 //!

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     consensus::{
-        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter,
-        Storage as _, StorageError,
+        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, Storage as _,
+        StorageError, WriteSnapshotFn,
     },
     env::OpenMode,
     group::GroupId,
@@ -58,12 +58,12 @@ impl DiskReader {
     /// Returns the current snapshot. Its contents stay readable after a newer one has replaced it.
     pub(super) fn current_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         loop {
-            let Some(last) = self.group.state.read().mark.snapshot() else { return Ok(None) };
+            let Some(last) = self.group.state.read().start.snapshot() else { return Ok(None) };
             match self.open_snapshot(last) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
                 // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
                 // current one.
-                Err(_) if self.group.state.read().mark.snapshot != last => {}
+                Err(_) if self.group.state.read().start.snapshot != last => {}
                 Err(error) => return Err(error.into_retryable()),
             }
         }
@@ -75,14 +75,14 @@ impl DiskReader {
         let file = SnapshotFile::open(&*self.shared.files, &self.shared.directory, owner, last);
         let file = file.inspect_err(|error| self.record_snapshot_damage(last, error))?;
         let membership = file.membership.clone();
-        let data = SnapshotData::from_source(Monitored { file, reader: self.clone(), last });
+        let data = SnapshotData::from_source(DamageReporter { file, reader: self.clone(), last });
         Ok(Snapshot { last, membership, data })
     }
 
     /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of the operating system.
     #[doc(hidden)]
     pub fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let name = FileName::Snapshot(self.group.id, self.group.state.read().mark.snapshot);
+        let name = FileName::Snapshot(self.group.id, self.group.state.read().start.snapshot);
         if let Ok(file) = self.shared.files.open(&name.path(&self.shared.directory), OpenMode::Read) {
             file.evict(0, file.size().unwrap_or_default());
         }
@@ -92,7 +92,7 @@ impl DiskReader {
     /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown that.
     fn record_snapshot_damage(&self, last: EntryId, error: &OpenError) {
         let mut state = self.group.state.write();
-        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.mark.snapshot == last {
+        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.start.snapshot == last {
             state.damaged_snapshot = Some(last);
             self.shared.may_be_damaged.store(true, Ordering::Release);
         }
@@ -101,13 +101,13 @@ impl DiskReader {
 
 /// The file of a snapshot. Damage that any read finds is recorded in its group.
 #[derive(Clone)]
-struct Monitored {
+struct DamageReporter {
     file: SnapshotFile,
     reader: DiskReader,
     last: EntryId,
 }
 
-impl SnapshotSource for Monitored {
+impl SnapshotSource for DamageReporter {
     fn size(&self) -> u64 {
         self.file.size
     }
@@ -119,7 +119,7 @@ impl SnapshotSource for Monitored {
 
 /// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
 struct Chunks {
-    source: Monitored,
+    source: DamageReporter,
     /// The number of the next chunk.
     next: u64,
     /// The current chunk.
@@ -128,7 +128,7 @@ struct Chunks {
 
 impl Read for Chunks {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Monitored { file, reader, last } = &self.source;
+        let DamageReporter { file, reader, last } = &self.source;
         if self.bytes.position() == self.bytes.get_ref().len() as u64 && self.next <= file.size / CHUNK_BYTES
         {
             let chunk =
@@ -155,7 +155,7 @@ impl SnapshotSaver for DiskSaver {
         &self,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError> {
         self.0.shared.check()?;
         self.0.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     Damage, LocalFileSystem,
     format::record::Offsets,
-    recovery::{Listing, Reading, Replay},
+    recovery::{Listing, ReadOptions, Replay},
 };
 
 /// The place of a write.
@@ -22,7 +22,7 @@ pub(super) struct Place {
 pub(super) fn writes(path: &Path) -> Vec<Place> {
     let (listing, mut places) =
         (Listing::read(&LocalFileSystem, path.parent().unwrap()).unwrap(), Vec::<Place>::new());
-    Replay::read(&LocalFileSystem, &listing, Reading::READ_ONLY, &mut |segment, write| {
+    Replay::read(&LocalFileSystem, &listing, ReadOptions::READ_ONLY, &mut |segment, write| {
         let start = places.last().map_or(segment.zones().first_write(), |last| last.end);
         places.extend((segment.path == path).then_some(Place {
             start,

@@ -61,8 +61,8 @@ fn a_failure_to_prepare_the_next_segment_is_a_condition_unless_the_disk_is_only_
 fn a_new_log_uses_little_of_its_first_segment() {
     let directory = directory();
     let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
-    let room = DiskLog::open(directory.path(), options, logger()).unwrap().room().unwrap();
-    assert!(room.used_bytes <= 8192 && room.allocated_bytes >= 1 << 20, "{} bytes", room.used_bytes);
+    let usage = DiskLog::open(directory.path(), options, logger()).unwrap().disk_usage().unwrap();
+    assert!(usage.used_bytes <= 8192 && usage.allocated_bytes >= 1 << 20, "{} bytes", usage.used_bytes);
 }
 
 /// Like ramfs, procfs reports that it has no blocks.

@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{
     consensus::{
-        Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, SnapshotWriter,
-        Storage as _, StorageError, StorageWriter as _, Term,
+        Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _,
+        StorageError, StorageWriter as _, Term, WriteSnapshotFn,
     },
     group::GroupId,
     overrides::Overrides,
@@ -126,7 +126,7 @@ fn snapshot_in(storage: &DiskStorage) -> Snapshot {
 }
 
 /// Returns a function that writes the contents of `snapshot`.
-fn contents_of(snapshot: &Snapshot) -> SnapshotWriter {
+fn contents_of(snapshot: &Snapshot) -> WriteSnapshotFn {
     let bytes = snapshot.data.to_bytes().unwrap();
     Box::new(move |output| output.write_all(&bytes))
 }

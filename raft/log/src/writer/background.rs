@@ -85,7 +85,7 @@ impl BackgroundWorker {
     pub(super) fn delegate(&mut self) -> TaskQueue {
         let (sender, tasks) = unbounded();
         self.tasks = Some(sender);
-        TaskQueue { tasks, working: Working(Arc::clone(&self.runner)) }
+        TaskQueue { tasks, worker: WorkerGuard(Arc::clone(&self.runner)) }
     }
 
     /// Lets the thread end when it has removed the old files.
@@ -104,7 +104,7 @@ impl BackgroundWorker {
             }
             spares.in_progress = true;
         }
-        self.give(Box::new(TaskRunner::prepare_spare));
+        self.submit(Box::new(TaskRunner::prepare_spare));
     }
 
     /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
@@ -167,18 +167,18 @@ impl BackgroundWorker {
     /// Reuses or removes segments that are no longer needed.
     pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
-            self.give(Box::new(|runner| segments.into_iter().for_each(|segment| runner.retire(segment))));
+            self.submit(Box::new(|runner| segments.into_iter().for_each(|segment| runner.retire(segment))));
         }
     }
 
     /// Removes snapshots of a group, which are no longer needed.
     pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
         if !snapshots.is_empty() {
-            self.give(Box::new(move |runner| snapshot::remove(&runner.shared, group, &snapshots)));
+            self.submit(Box::new(move |runner| snapshot::remove(&runner.shared, group, &snapshots)));
         }
     }
 
-    fn give(&self, task: Task) {
+    fn submit(&self, task: Task) {
         match &self.tasks {
             None => self.runner.execute(task),
             Some(tasks) => {
@@ -196,20 +196,20 @@ impl BackgroundWorker {
 pub(super) struct TaskQueue {
     // This is dropped first, so that no task is accepted after the work was marked as finished.
     tasks: Receiver<Task>,
-    working: Working,
+    worker: WorkerGuard,
 }
 
 impl TaskQueue {
     /// Waits for the next task, and executes it.
     pub(super) fn execute_next(&self, timeout: Duration) -> Result<(), RecvTimeoutError> {
-        self.tasks.recv_timeout(timeout).map(|task| self.working.0.execute(task))
+        self.tasks.recv_timeout(timeout).map(|task| self.worker.0.execute(task))
     }
 }
 
 /// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for it.
-struct Working(Arc<TaskRunner>);
+struct WorkerGuard(Arc<TaskRunner>);
 
-impl Drop for Working {
+impl Drop for WorkerGuard {
     fn drop(&mut self) {
         self.0.spares.lock().in_progress = false;
         self.0.changed.notify_all();
@@ -247,7 +247,7 @@ impl TaskRunner {
             Ok(spare) => spares.ready.push_back(spare),
             Err(error) => {
                 debug!(self.shared.logger, "cannot prepare the next segment: {error}");
-                spares.failure = error.is_shortage().then(|| Arc::new(error));
+                spares.failure = error.is_exhausted().then(|| Arc::new(error));
             }
         }
         self.changed.notify_all();
@@ -257,7 +257,7 @@ impl TaskRunner {
         let (files, directory) = (&*self.shared.files, &*self.shared.directory);
         let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
         let error = prepared.as_ref().err();
-        match error.filter(|error| !error.is_shortage() && !self.is_closing.load(Ordering::Relaxed)) {
+        match error.filter(|error| !error.is_exhausted() && !self.is_closing.load(Ordering::Relaxed)) {
             Some(error) => raise!(
                 self.shared.conditions,
                 Kind::LogNotExtended,

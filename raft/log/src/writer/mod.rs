@@ -14,7 +14,7 @@ use super::{
     error::OpenError,
     format::{
         codec::{PAGE, decode, encode},
-        record::{Change, Frame, GroupFrame, Mark, WriteSize},
+        record::{Change, Frame, GroupFrame, LogStart, WriteSize},
     },
     groups::{GroupLog, Groups},
     options::DiskOptions,
@@ -59,8 +59,8 @@ impl LogWriter {
         frame: GroupFrame,
         entries: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<(), StorageError> {
-        if let Some(mark) = frame.mark().filter(|mark| decode::<Mark>(&encode(mark)).is_none()) {
-            return Err(invalid(format!("{} are no valid members", mark.membership)));
+        if let Some(start) = frame.start().filter(|start| decode::<LogStart>(&encode(start)).is_none()) {
+            return Err(invalid(format!("{} are no valid members", start.membership)));
         }
         let frame = frame.with(entries.clone()).ok_or_else(|| invalid("an entry is larger than 4 GiB"))?;
         self.stage_frame(Frame::Group(frame), entries)
@@ -177,12 +177,12 @@ impl LogWriter {
         let size = self.staged.write(first_segment).map_err(|error| self.shared.postpone_or_fail(error))?;
         let published =
             self.staged.segment().sync().and_then(|()| self.staged.publish(size, &mut self.groups));
-        let marked = published.map_err(|error| self.shared.fail(error))?;
+        let compacted = published.map_err(|error| self.shared.fail(error))?;
         self.is_confirmed = size.entries == 0;
         let obsolete = self.segments.partition_point(|segment| segment.sequence() < first_segment);
         self.background.retire(self.segments.drain(..obsolete).collect());
-        for log in marked.into_iter().filter_map(|group| self.groups.get(group)) {
-            let current = log.state.read().mark.snapshot.index;
+        for log in compacted.into_iter().filter_map(|group| self.groups.get(group)) {
+            let current = log.state.read().start.snapshot.index;
             self.background.remove_snapshots(log.id, log.take_older_snapshots(current));
         }
         if self.staged.is_half_full() && !was_half_full {
@@ -222,17 +222,17 @@ impl LogWriter {
         self.confirm()
     }
 
-    /// Makes the snapshot in `mark` the current one, and removes the entries up to its base.
+    /// Makes the snapshot in `start` the current one, and removes the entries up to its base.
     pub(super) fn write_compaction(
         &mut self,
         log: &GroupLog,
         hard_state: HardState,
-        mut mark: Mark,
+        mut start: LogStart,
     ) -> Result<(), StorageError> {
         self.write_alone(|writer| {
             // The garbage collection of segments, or a repair, may have moved the beginning of the log further in the meantime.
-            mark.base = std::cmp::max_by_key(log.state.read().base(), mark.base, |base| base.index);
-            writer.stage(GroupFrame::new(log.id, hard_state, Change::Compact(mark)), std::iter::empty())
+            start.base = std::cmp::max_by_key(log.state.read().base(), start.base, |base| base.index);
+            writer.stage(GroupFrame::new(log.id, hard_state, Change::Compact(start)), std::iter::empty())
         })
     }
 }

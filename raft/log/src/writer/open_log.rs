@@ -52,12 +52,12 @@ impl OpenLog {
     ///
     /// # Errors
     /// Returns an error if a write or a flush has failed before, for any group.
-    pub(crate) fn writer(&self) -> Result<Writing<'_>, StorageError> {
+    pub(crate) fn writer(&self) -> Result<WriterGuard<'_>, StorageError> {
         let writer = self.writer.lock();
         // This check must come after taking the lock, because a write of another group may have failed while this
         // thread was waiting.
         self.shared.check()?;
-        Ok(Writing(writer))
+        Ok(WriterGuard(writer))
     }
 }
 
@@ -73,9 +73,9 @@ impl Drop for OpenLog {
 /// cannot tell damage to its entries from a crash that has cut it off.
 fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     let mut before = None;
-    while let executed @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
+    while let next @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
         // Do not wait for the lock. A writer can hold it while it waits for a spare file from this thread, which would deadlock.
-        let Some(mut writer) = executed.err().and_then(|_| writer.try_lock()).map(Writing) else { continue };
+        let Some(mut writer) = next.err().and_then(|_| writer.try_lock()).map(WriterGuard) else { continue };
         let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
         if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
             // An error has failed the log, and its next user learns that.
@@ -86,9 +86,9 @@ fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
 
 /// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that no other
 /// thread continues from a half-finished write.
-pub(crate) struct Writing<'a>(MutexGuard<'a, LogWriter>);
+pub(crate) struct WriterGuard<'a>(MutexGuard<'a, LogWriter>);
 
-impl Deref for Writing<'_> {
+impl Deref for WriterGuard<'_> {
     type Target = LogWriter;
 
     fn deref(&self) -> &LogWriter {
@@ -96,13 +96,13 @@ impl Deref for Writing<'_> {
     }
 }
 
-impl DerefMut for Writing<'_> {
+impl DerefMut for WriterGuard<'_> {
     fn deref_mut(&mut self) -> &mut LogWriter {
         &mut self.0
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             let (path, source) =

@@ -21,7 +21,7 @@ use crate::{
     disk_reader::DiskReader,
     format::{
         entry::Defect,
-        record::{Change, Frame, GroupFrame, Mark, WriteSize},
+        record::{Change, Frame, GroupFrame, LogStart, WriteSize},
     },
     groups::GroupLog,
 };
@@ -108,9 +108,9 @@ impl LogWriter {
         while budget > 0
             && let Some(log) = self.segment_gc.groups.pop()
         {
-            let Some(mark) = self.mark_of_copy(&log) else { continue };
+            let Some(start) = self.start_of_copy(&log) else { continue };
             let reader = self.reader(&log);
-            let entries = match read_after(&reader, mark.base.index) {
+            let entries = match read_after(&reader, start.base.index) {
                 Ok(entries) => entries,
                 // The node of this group will get the same error when it reads its log.
                 Err(error) => {
@@ -122,7 +122,7 @@ impl LogWriter {
                     continue;
                 }
             };
-            let frame = GroupFrame::new(log.id, reader.hard_state(), Change::Install(mark));
+            let frame = GroupFrame::new(log.id, reader.hard_state(), Change::Install(start));
             self.stage(frame, entries.iter().map(|(entry, _)| entry))?;
             self.staged.put_placeholders(entries.iter().map(|(_, defect)| *defect));
             let bytes: usize = entries.iter().map(|(entry, _)| entry.data().len()).sum();
@@ -132,22 +132,22 @@ impl LogWriter {
     }
 
     /// Returns where the log of a group begins in its copy, or `None` if it need not be copied now.
-    fn mark_of_copy(&self, log: &GroupLog) -> Option<Mark> {
+    fn start_of_copy(&self, log: &GroupLog) -> Option<LogStart> {
         let (gc, state) = (&self.segment_gc, log.state.read());
         // A group is copied from its durable state, so no frame of it may be staged.
         if state.first_segment().is_none_or(|first| first >= gc.segment) || self.staged.has(log.id) {
             return None;
         }
         // Entries that the snapshot contains are only useful to followers that are behind, unless the snapshot is damaged.
-        let (base, snapshot) = (state.base(), state.mark.snapshot);
+        let (base, snapshot) = (state.base(), state.start.snapshot);
         if snapshot.index <= base.index
             || state.bytes_after(base.index) <= gc.group_bytes_max
             || state.is_snapshot_damaged()
         {
-            return Some(state.mark.clone());
+            return Some(state.start.clone());
         }
         (gc.excess_bytes >= log.usage.lock().retention_bytes)
-            .then(|| Mark { base: snapshot, ..state.mark.clone() })
+            .then(|| LogStart { base: snapshot, ..state.start.clone() })
     }
 
     /// Looks for groups that keep old segments alive. Called after the log has changed to a new segment.
@@ -174,7 +174,7 @@ impl LogWriter {
             if state.first_segment().is_none_or(|first| first >= plan.segment) {
                 continue;
             }
-            let bytes = state.bytes_after(state.mark.snapshot.index);
+            let bytes = state.bytes_after(state.start.snapshot.index);
             if (bytes <= group_bytes_max && !state.is_damaged()) || is_overdue {
                 plan.groups.push(Arc::clone(log));
             } else {
@@ -183,7 +183,7 @@ impl LogWriter {
                     self.shared.logger,
                     "{} still needs old files of the log, with {bytes} bytes -> ask for a snapshot", log.id
                 );
-                log.usage.lock().asks_for_snapshot.iter().for_each(|ask| ask());
+                log.usage.lock().on_compaction_needed.iter().for_each(|ask| ask());
             }
         }
         self.segment_gc = plan;

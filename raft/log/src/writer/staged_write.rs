@@ -113,7 +113,7 @@ impl StagedWrite {
     pub(crate) fn term(&self, group: GroupId, index: LogIndex) -> Option<Term> {
         self.frames_of(group).rev().find_map(|frame| {
             let run = frame.runs.iter().rfind(|run| run.first.index <= index).map(|run| run.first);
-            let base = if let Change::Install(mark) = &frame.change { Some(mark.base) } else { None };
+            let base = if let Change::Install(start) = &frame.change { Some(start.base) } else { None };
             Some(run.or(base.filter(|base| base.index == index))?.term)
         })
     }
@@ -198,10 +198,10 @@ impl StagedWrite {
         let applied = groups.apply(&self.record, &self.segment, entries, &defects);
         applied.map_err(|what| Damage::new(&self.segment.path, self.end.data, what))?;
         let frames = self.record.frames.iter().filter_map(Frame::of_group);
-        let marked = frames.filter_map(|frame| frame.mark().map(|_| frame.group)).collect();
+        let compacted = frames.filter_map(|frame| frame.start().map(|_| frame.group)).collect();
         self.end = self.end.after(size);
         self.forget();
-        Ok(marked)
+        Ok(compacted)
     }
 
     /// Discards the staged frames. If a part of them is in the file, the next write overwrites its heads.

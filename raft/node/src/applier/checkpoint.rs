@@ -17,7 +17,7 @@ use std::io::{self, Read};
 
 use super::{machine::Machine, wait_for_descriptor};
 use crate::{
-    consensus::{EntryId, LogIndex, Snapshot, SnapshotData, SnapshotWriter, Storage, StorageError},
+    consensus::{EntryId, LogIndex, Snapshot, SnapshotData, Storage, StorageError, WriteSnapshotFn},
     error::StartError,
 };
 
@@ -25,7 +25,7 @@ use crate::{
 const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
 /// Returns a writer for a checkpoint marker.
-pub(crate) fn checkpoint_marker() -> SnapshotWriter {
+pub(crate) fn checkpoint_marker() -> WriteSnapshotFn {
     Box::new(|output| output.write_all(CHECKPOINT_MARKER))
 }
 
@@ -50,15 +50,15 @@ pub(crate) fn recover_checkpoint(
     snapshot: Option<Snapshot>,
     applied: &mut LogIndex,
 ) -> Result<EntryId, StartError> {
-    let contains = recover(state_machine, log, snapshot.as_ref())?;
-    *applied = (*applied).max(contains.index.min(log.last_index()?));
+    let recovered = recover(state_machine, log, snapshot.as_ref())?;
+    *applied = (*applied).max(recovered.index.min(log.last_index()?));
     let Some(Snapshot { last, data, .. }) = snapshot.filter(|snapshot| snapshot.last.index > *applied) else {
-        return Ok(contains);
+        return Ok(recovered);
     };
     state_machine.restore(last, &mut *wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?)?;
     *applied = last.index;
     if !state_machine.is_durable() {
-        return Ok(contains);
+        return Ok(recovered);
     }
     state_machine.sync()?;
     Ok(last)
@@ -68,28 +68,28 @@ pub(crate) fn recover_checkpoint(
 fn recover(
     state_machine: &mut impl Machine,
     log: &dyn Storage,
-    kept: Option<&Snapshot>,
+    stored: Option<&Snapshot>,
 ) -> Result<EntryId, StartError> {
-    let contains = state_machine.recover()?;
-    let kept_last = kept.map(|kept| kept.last).unwrap_or_default();
-    if contains.index < kept_last.index {
-        let has_checkpoint_marker = kept
-            .map_or(Ok(false), |kept| wait_for_descriptor(|| is_checkpoint_marker(&kept.data)))
+    let recovered = state_machine.recover()?;
+    let stored_last = stored.map(|stored| stored.last).unwrap_or_default();
+    if recovered.index < stored_last.index {
+        let has_checkpoint_marker = stored
+            .map_or(Ok(false), |stored| wait_for_descriptor(|| is_checkpoint_marker(&stored.data)))
             .map_err(StorageError::Io)?;
         // If there is a real snapshot, the state machine can be restored from it.
         return if has_checkpoint_marker {
-            Err(StartError::StateLost { contains: contains.index, log: kept_last.index })
+            Err(StartError::StateLost { applied: recovered.index, log: stored_last.index })
         } else {
-            Ok(contains)
+            Ok(recovered)
         };
     }
     // If the log has lost entries at its end, the state may be ahead of it. The leader will send these entries again.
     let (last, has_lost_entries) = (log.last_index()?, log.initial_state()?.hard_state.has_lost_entries);
     let is_of_log =
-        if contains.index > last { has_lost_entries } else { log.term(contains.index)? == contains.term };
+        if recovered.index > last { has_lost_entries } else { log.term(recovered.index)? == recovered.term };
     if is_of_log {
-        Ok(contains)
+        Ok(recovered)
     } else {
-        Err(StartError::StateOfAnotherLog { contains: contains.index, log: last })
+        Err(StartError::StateOfAnotherLog { applied: recovered.index, log: last })
     }
 }

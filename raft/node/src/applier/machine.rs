@@ -12,7 +12,7 @@ use std::{io::Read, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use crate::{
-    consensus::{Entry, EntryId, EntryKind, SnapshotWriter},
+    consensus::{Entry, EntryId, EntryKind, WriteSnapshotFn},
     driver::log_time::LogClock,
     error::StopReason,
     state_machine::{RestoreError, SessionUsage, StateError, StateMachine, UnknownCommand},
@@ -42,7 +42,7 @@ pub trait Machine: Send + 'static {
 
     /// See [`StateMachine::snapshot`]. A backup may be the only copy that is left when it is needed, so it may be verified in
     /// ways that are too expensive for every snapshot.
-    fn snapshot(&self, is_backup: bool) -> SnapshotWriter;
+    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
     /// Replaces the state with one that contains the log up to `last`. This ends a halt.
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
@@ -113,7 +113,7 @@ impl<S: StateMachine> Machine for S {
         StateMachine::query(self, query)
     }
 
-    fn snapshot(&self, _is_backup: bool) -> SnapshotWriter {
+    fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
         StateMachine::snapshot(self)
     }
 

@@ -26,7 +26,7 @@ use self::{
 };
 use super::{
     driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
-    error::{Part, StopReason, panic_message},
+    error::{Component, StopReason, panic_message},
     job_queue::JobQueue,
     request::{
         batch::Waiter,
@@ -37,7 +37,7 @@ use super::{
     thread_role::{THREAD_ROLE, ThreadRole},
 };
 use crate::{
-    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, SnapshotWriter, StorageError},
+    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn},
     env::sync::Mutex,
     util::resource_errors::lacks_descriptor,
 };
@@ -106,7 +106,7 @@ pub(crate) struct Applier<S: Machine> {
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
     /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
-    contains: EntryId,
+    applied_id: EntryId,
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
@@ -134,7 +134,7 @@ impl<S: Machine> AnyApplier for Applier<S> {
             Some(index) => {
                 Err(StopReason::CommandPanicked { index, message: panic_message(&*payload).into() })
             }
-            None => Err(StopReason::panicked(Part::StateMachine, &*payload)),
+            None => Err(StopReason::panicked(Component::StateMachine, &*payload)),
         })
     }
 
@@ -144,10 +144,10 @@ impl<S: Machine> AnyApplier for Applier<S> {
 }
 
 impl<S: Machine> Applier<S> {
-    /// `contains` is the last entry that the state machine has stored itself.
-    pub(crate) fn new(state_machine: S, contains: EntryId) -> Self {
+    /// `applied_id` is the last entry that the state machine has stored itself.
+    pub(crate) fn new(state_machine: S, applied_id: EntryId) -> Self {
         let activity = Arc::<Activity>::default();
-        activity.on_applied(contains.index);
+        activity.on_applied(applied_id.index);
         Self {
             state_machine,
             waiters: Arc::default(),
@@ -155,7 +155,7 @@ impl<S: Machine> Applier<S> {
             is_awaited: false,
             outcomes: Vec::new(),
             applying: None,
-            contains,
+            applied_id,
             activity,
             is_in_batch: false,
         }
@@ -227,10 +227,10 @@ impl<S: Machine> Applier<S> {
             ApplyJob::Restore { last, data } => {
                 self.begin(Call::Restore, report)?;
                 // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
-                if last >= self.contains {
+                if last >= self.applied_id {
                     let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
                     self.state_machine.restore(last, &mut *contents)?;
-                    self.contains = last;
+                    self.applied_id = last;
                     self.state_machine.sync()?;
                     self.activity.on_applied(last.index);
                     report.restored += 1;
@@ -265,7 +265,7 @@ impl<S: Machine> Applier<S> {
 
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
     /// the log only needs a checkpoint marker.
-    fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<SnapshotWriter, StopReason> {
+    fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<WriteSnapshotFn, StopReason> {
         if self.state_machine.failure().is_some() {
             // The driver did not know of the failure yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
@@ -279,8 +279,8 @@ impl<S: Machine> Applier<S> {
 
     /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
     /// itself, it syncs first, so that its files contain the whole state.
-    fn copy(&mut self, last: EntryId, is_backup: bool) -> Result<SnapshotWriter, StopReason> {
-        if last < self.contains {
+    fn copy(&mut self, last: EntryId, is_backup: bool) -> Result<WriteSnapshotFn, StopReason> {
+        if last < self.applied_id {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
@@ -299,7 +299,7 @@ impl<S: Machine> Applier<S> {
             && let Some(entries) = self.backlog.pop_front()
         {
             for entry in &entries {
-                let outcome = if entry.id > self.contains {
+                let outcome = if entry.id > self.applied_id {
                     self.apply_entry(entry)?
                 } else {
                     Outcome::Unknown(UnknownReason::PassedBySnapshot)
@@ -328,7 +328,7 @@ impl<S: Machine> Applier<S> {
         let response = self.state_machine.apply(entry)?;
         let failed_at = self.state_machine.failure().map(|failure| failure.index);
         if failed_at.is_none() {
-            self.contains = entry.id;
+            self.applied_id = entry.id;
             // This also shows that a long batch makes progress.
             self.activity.on_applied(entry.id.index);
         }

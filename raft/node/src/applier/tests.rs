@@ -53,7 +53,7 @@ impl StateMachine for Counter {
         self.count
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         Box::new(|_| Ok(()))
     }
 

@@ -74,7 +74,7 @@ impl Dispatch {
         self.jobs.push(ApplyJob::Apply { entries, waiters });
     }
 
-    /// Has the applier restore a snapshot from another node, which is durable now.
+    /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced damaged entries.
     pub(crate) fn restore(&mut self, Snapshot { last, data, .. }: Snapshot, context: &Context) {
         info!(
             context.logger(),

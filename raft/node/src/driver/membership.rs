@@ -74,7 +74,7 @@ impl MembershipChanges {
                 completion.mark_in_doubt();
                 self.pending.push((stage, completion, context.now() + context.request_timeout()));
             }
-            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_conf_change(error, leader))),
+            Err(error) => completion.complete(Outcome::Refused(Refusal::of_conf_change(error, leader))),
         }
     }
 

@@ -95,8 +95,8 @@ impl Driver {
         let (log, context) = (storage.reader(), Context::new(&config, options, conditions));
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
-        let contains = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
-        let superseded = (contains.index > snapshot_index).then_some(snapshot_index);
+        let recovered = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
+        let superseded = (recovered.index > snapshot_index).then_some(snapshot_index);
         let (seed, copies) = (config.seed, StreamedSnapshots::default());
         let streaming = StreamingStorage { storage: storage.reader(), copies: copies.clone(), superseded };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
@@ -104,7 +104,7 @@ impl Driver {
         let applied = EntryId { term: log.term(index)?, index };
         let guards = GuardIssuer::new(&context, state_machine.status().epoch);
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
-        let applier = Applier::new(state_machine, contains);
+        let applier = Applier::new(state_machine, recovered);
         applier.activity.on_applied(index);
         let compaction = Compaction::new(context.options.compact_after_bytes, seed, snapshot_index, index);
         let saver = Arc::new(Mutex::new(storage.snapshot_saver()));
@@ -138,7 +138,7 @@ impl Driver {
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
                 // A snapshot allows the storage to reuse old segments of the log for the next entries.
-                self.snapshots.compaction.hurry();
+                self.snapshots.compaction.force_snapshot();
             }
             self.transfers.hand_over(HandOver::DiskFull, raw, &self.contacts, context);
         }

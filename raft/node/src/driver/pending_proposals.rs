@@ -62,7 +62,7 @@ impl PendingProposal {
     ///
     /// A log that contains one of them also contains those before it (§5.3, Log Matching). So these are always the
     /// first ones.
-    fn is_skipped_by(&self, committed: EntryId) -> usize {
+    fn count_skipped_by(&self, committed: EntryId) -> usize {
         let end = match self.first.term.cmp(&committed.term) {
             Ordering::Less => committed.index,
             Ordering::Equal => committed.index.next(),
@@ -90,7 +90,7 @@ impl PendingProposal {
     /// that are decided now. Returns the rest if some are still open.
     fn settle(mut self, committed: EntryId, leader: Option<NodeId>) -> Option<Self> {
         if !self.is_open(committed) {
-            let passed = self.is_skipped_by(committed);
+            let passed = self.count_skipped_by(committed);
             self.split_front(passed).fail(Outcome::Unknown(UnknownReason::PassedBySnapshot));
         }
         if self.is_open(committed) {
@@ -214,8 +214,8 @@ impl PendingProposals {
     /// Handles a change of leadership. The entries of other terms may never be committed, so the timeout of their
     /// clients begins now.
     pub(crate) fn on_leadership(&mut self, leadership: Leadership, now: u64) {
-        let in_office = leadership.leader.map(|_| leadership.term);
-        for waiter in self.in_log.iter_mut().filter(|waiter| in_office != Some(waiter.first.term)) {
+        let led_term = leadership.leader.map(|_| leadership.term);
+        for waiter in self.in_log.iter_mut().filter(|waiter| led_term != Some(waiter.first.term)) {
             waiter.lost_at.get_or_insert(now);
         }
     }

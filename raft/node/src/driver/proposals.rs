@@ -125,7 +125,7 @@ impl Proposals {
                 self.pending.wait_for_forwards(first, raw.hard_state().term, waiter);
             }
             Ok(None) => debug_assert!(false, "a proposal has at least one command"),
-            Err(error) => waiter.fail(Outcome::NotAccepted(Refusal::of_proposal(error, raw.leader()))),
+            Err(error) => waiter.fail(Outcome::Refused(Refusal::of_proposal(error, raw.leader()))),
         }
     }
 

@@ -41,16 +41,16 @@ enum Stage {
     /// The read waits until the applier was given all entries up to this index.
     At(LogIndex),
     /// The node has asked for a read index. Reads that have arrived together share one.
-    Asked(ReadId),
+    AwaitsIndex(ReadId),
     /// The node has yet to ask for a read index.
-    Unasked { may_use_lease: bool },
+    NeedsIndex { may_use_lease: bool },
 }
 
 impl Stage {
     const fn first(consistency: Consistency) -> Self {
         match consistency {
-            Consistency::Linearizable => Self::Unasked { may_use_lease: false },
-            Consistency::Lease => Self::Unasked { may_use_lease: true },
+            Consistency::Linearizable => Self::NeedsIndex { may_use_lease: false },
+            Consistency::Lease => Self::NeedsIndex { may_use_lease: true },
             Consistency::Sequential | Consistency::Local => Self::At(LogIndex::ZERO),
             Consistency::AtLeast(index) => Self::At(index),
         }
@@ -76,13 +76,13 @@ impl Reads {
         }
         let stage = Stage::first(read.consistency);
         self.waiting += 1;
-        self.is_time_to_ask |= matches!(stage, Stage::Unasked { .. });
+        self.is_time_to_ask |= matches!(stage, Stage::NeedsIndex { .. });
         self.stages.entry(stage).or_default().push((read, context.now() + context.request_timeout()));
     }
 
     /// Asks for a read index again, because something has changed since the last attempt.
     pub(super) fn ask_again(&mut self) {
-        self.is_time_to_ask = matches!(self.stages.last_key_value(), Some((Stage::Unasked { .. }, _)));
+        self.is_time_to_ask = matches!(self.stages.last_key_value(), Some((Stage::NeedsIndex { .. }, _)));
     }
 
     pub(super) const fn is_time_to_ask(&self) -> bool {
@@ -95,22 +95,22 @@ impl Reads {
             return;
         }
         for may_use_lease in [true, false] {
-            let unasked = Stage::Unasked { may_use_lease };
-            if !self.stages.contains_key(&unasked) {
+            let stage = Stage::NeedsIndex { may_use_lease };
+            if !self.stages.contains_key(&stage) {
                 continue;
             }
             let lease =
                 may_use_lease.then(|| raw.read_lease()).filter(|read| *read != Err(ReadError::LeaseReadsOff));
             // Without a leader, the reads wait until there is one or until they time out.
             if let Ok(id) = lease.unwrap_or_else(|| raw.read_index()) {
-                self.move_all(unasked, |_| Stage::Asked(id));
+                self.move_all(stage, |_| Stage::AwaitsIndex(id));
             }
         }
     }
 
     /// Handles a read index, or its loss.
     pub(crate) fn on_read(&mut self, read: consensus::Read) {
-        self.move_all(Stage::Asked(read.id), |consistency| match read.outcome {
+        self.move_all(Stage::AwaitsIndex(read.id), |consistency| match read.outcome {
             ReadOutcome::At(index) => Stage::At(index),
             ReadOutcome::Lost => Stage::first(consistency),
         });
@@ -157,7 +157,7 @@ impl Reads {
         let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
         self.stages.retain(|stage, reads| {
             // The core returns a read index only together with the entries up to there.
-            let awaits_entries = matches!(stage, Stage::Asked(_)) || *stage <= committed;
+            let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
             if awaits_entries && dispatch.applied < dispatch.last.index {
                 reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
             }

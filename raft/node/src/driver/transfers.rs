@@ -56,7 +56,7 @@ impl Transfers {
                 completion.mark_in_doubt();
                 self.requested.push((to, completion));
             }
-            Err(error) => completion.complete(Outcome::NotAccepted(Refusal::of_transfer(error, leader))),
+            Err(error) => completion.complete(Outcome::Refused(Refusal::of_transfer(error, leader))),
         }
     }
 

@@ -95,7 +95,7 @@ impl Writes {
         context.counters.readys_written += report.readys;
         context.counters.entries_written += report.entries;
         context.counters.syncs += report.syncs;
-        if let Some(reason) = report.shortage.take() {
+        if let Some(reason) = report.out_of_space.take() {
             raw.set_storage_full(true);
             let first = OutOfSpace { reason: Arc::clone(&reason), attempts: 0, next_attempt: 0, wait: 0 };
             let full = self.out_of_space.get_or_insert(first);

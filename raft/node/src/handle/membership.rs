@@ -103,11 +103,11 @@ impl<S> Handle<S> {
             // A node that has just become the leader may not have published that yet. It must not skip the learners.
             if core.role != StateRole::Leader && self.stop_reason().is_none() {
                 let error = ConfChangeError::NotLeader { leader: core.leader };
-                return Outcome::NotAccepted(Refusal::of_conf_change(error, core.leader));
+                return Outcome::Refused(Refusal::of_conf_change(error, core.leader));
             }
             match self.take_steps(membership, if is_last { steps } else { as_learners }).wait(time_left()) {
                 Ok(Outcome::Applied(_)) if !is_last => {}
-                Ok(Outcome::NotAccepted(refusal))
+                Ok(Outcome::Refused(refusal))
                     if is_temporary(refusal.reason) && time_left() > self.shared.tick =>
                 {
                     thread::sleep(self.shared.tick);

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
     env::Instant,
-    metrics::{MetricSource, Metrics, Page},
+    metrics::{Encoder, MetricSource, Metrics},
     state_machine::StateMachine,
     transport::Inbox,
 };
@@ -259,8 +259,8 @@ impl<S> Handle<S> {
         self.request(|completion| Request::Pause(time, completion))
     }
 
-    /// Returns whether the stored snapshot contains the entries up to `last`. If this `is_first`, the node makes such a
-    /// snapshot, and removes these entries from its log.
+    /// Returns whether the stored snapshot contains the entries up to `last`. The first call (`is_first`) has the node make
+    /// such a snapshot, and remove these entries from its log. Later calls only poll for the result.
     pub fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
         let (completion, ticket) = self.ticket();
         self.shared.to_loop.control(Control::DiscardLog { last, is_first, completion });
@@ -294,8 +294,8 @@ impl<S> Handle<S> {
     }
 
     /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
-    pub fn describe_host(&self, page: &mut Page<'_>) {
-        self.shared.metrics.describe(page);
+    pub fn collect_host(&self, out: &mut Encoder<'_>) {
+        self.shared.metrics.collect(out);
     }
 
     /// Returns totals since the node was started, for all nodes of its [`Host`](crate::Host) together.
@@ -336,9 +336,9 @@ impl<S: 'static> Inbox for Handle<S> {
 }
 
 impl<S: 'static> MetricSource for Handle<S> {
-    fn describe(&self, page: &mut Page<'_>) {
-        self.status().describe(page);
-        self.describe_host(page);
+    fn collect(&self, out: &mut Encoder<'_>) {
+        self.status().collect(out);
+        self.collect_host(out);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! [`Handle::leadership`](super::Handle::leadership) and `Group::leadership` report when
 //! this node becomes the leader, and when it stops being the leader. Each start comes with a [`LeadershipGuard`], which
-//! tells at any time whether this node may still act as the leader. `driver/leadership_guard.rs` decides when a guard
+//! tells at any time whether this node may still act as the leader. `driver/guards.rs` decides when a guard
 //! begins and how long it lasts.
 //!
 //! # Why no two nodes hold a guard at the same time

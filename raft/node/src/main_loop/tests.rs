@@ -21,7 +21,7 @@ use crate::{
     event::LoopSender,
     health::Conditions,
     quiesce::node::Quiescence,
-    running_node::{SnapshotThreads, Writing},
+    running_node::{SnapshotThreads, WriteMode},
     shared::Shared,
     tests::Journal,
     transport::{Inbox as _, Transport},
@@ -108,7 +108,7 @@ impl Bench {
             driver,
             shared: Arc::clone(&shared),
             transport: Box::new(sent.clone()),
-            writer: Writing::InLine(Box::new(Writer::new(storage))),
+            writer: WriteMode::Inline(Box::new(Writer::new(storage))),
             applier: ApplyTask::new(applier, Arc::clone(&shared), alive()),
             snapshots: SnapshotThreads {
                 pool: BlockingPool::new("test".to_owned(), 1),
@@ -241,7 +241,7 @@ fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
     let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
     for round in 1..=2 {
         bench.propose(2);
-        assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::NotAccepted(_))));
+        assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::Refused(_))));
         (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
         let status = bench.handle.status();
         assert_eq!(
@@ -380,5 +380,5 @@ fn a_transport_that_panics_is_told_from_the_core() {
     bench.handle.campaign();
     bench.iterate();
     let reason = bench.handle.stop_reason().unwrap();
-    assert!(matches!(reason, StopReason::Panicked { part: Part::Transport, .. }), "{reason}");
+    assert!(matches!(reason, StopReason::Panicked { part: Component::Transport, .. }), "{reason}");
 }

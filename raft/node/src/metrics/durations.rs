@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 pub struct Durations {
     /// The number of measurements by size: those of up to 1 µs, those of up to 2 µs, those of up to 4 µs, and so on.
-    /// The last class contains all longer ones.
-    pub classes: Vec<u64>,
+    /// The last bucket contains all longer ones.
+    #[serde(rename = "classes")]
+    pub buckets: Vec<u64>,
     /// The sum of all durations, in nanoseconds.
     pub sum_ns: u64,
 }
@@ -21,28 +22,28 @@ impl Durations {
     /// Returns the number of measurements.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.classes.iter().sum()
+        self.buckets.iter().sum()
     }
 
     /// Returns the measurements since `earlier`, which must be from the same histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
-        let before = earlier.classes.iter().copied().chain(std::iter::repeat(0));
-        let classes = self.classes.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
-        Self { classes: classes.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
+        let before = earlier.buckets.iter().copied().chain(std::iter::repeat(0));
+        let buckets = self.buckets.iter().zip(before).map(|(now, before)| now.saturating_sub(before));
+        Self { buckets: buckets.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
     /// Returns a quantile, for example the median for 0.5 or the 99th percentile for 0.99. Returns `None` without
     /// measurements.
     ///
-    /// The result may be wrong by a factor of two, because each class covers such a range. Within a class, the
+    /// The result may be wrong by a factor of two, because each bucket covers such a range. Within a bucket, the
     /// durations are assumed to be distributed evenly.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "classes are coarser than that")]
+    #[expect(clippy::cast_precision_loss, reason = "buckets are coarser than that")]
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let wanted = part.clamp(0.0, 1.0) * self.count() as f64;
         let mut below = 0.0;
-        for (power, &count) in (0..).zip(&self.classes) {
+        for (power, &count) in (0..).zip(&self.buckets) {
             let count = count as f64;
             if count > 0.0 && below + count >= wanted {
                 let (from, to) = (if power == 0 { 0.0 } else { 2f64.powi(power - 1) }, 2f64.powi(power));
@@ -71,7 +72,7 @@ mod tests {
 
         let between = histogram.durations().since(&before);
         assert_eq!((between.count(), between.sum_ns), (100, 10_090_000_000));
-        // 1 ms is in the class from 512 to 1,024 µs, and 1 s in that from 524,288 to 1,048,576 µs.
+        // 1 ms is in the bucket from 512 to 1,024 µs, and 1 s in that from 524,288 to 1,048,576 µs.
         let quantile = |part| between.quantile(part).unwrap().as_micros();
         assert_eq!((quantile(0.0), quantile(0.9)), (512, 1_024));
         assert!((524_288..=1_048_576).contains(&quantile(0.95)));

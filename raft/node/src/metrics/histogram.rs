@@ -10,40 +10,40 @@ use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
 use super::Durations;
 
-/// Counts measurements by size. The upper limits of its classes are powers of two: 1, 2, 4, …
+/// Counts measurements by size. The upper limits of its buckets are powers of two: 1, 2, 4, …
 ///
 /// A measurement costs two atomic additions, and reading does not block it. The histogram of `prometheus-client`, which
 /// renders the page, uses a lock, which would be too slow here. A page that is rendered during a measurement may not
 /// include it.
 pub struct Histogram {
-    classes: Box<[AtomicU64]>,
+    buckets: Box<[AtomicU64]>,
     /// The sum of all measurements. For durations, it is in nanoseconds.
     sum: AtomicU64,
-    /// The units of the classes and of the sum, as multiples of the unit that pages show.
+    /// The units of the buckets and of the sum, as multiples of the unit that pages show.
     units: (f64, f64),
 }
 
 impl Histogram {
-    /// The classes go up to 2^25 µs, which is half a minute. One more class is for longer durations.
-    const DURATION_CLASSES: usize = 27;
-    /// The classes go up to 2^16. One more class is for larger numbers.
-    const COUNT_CLASSES: usize = 18;
+    /// The buckets go up to 2^25 µs, which is half a minute. One more bucket is for longer durations.
+    const DURATION_BUCKETS: usize = 27;
+    /// The buckets go up to 2^16. One more bucket is for larger numbers.
+    const COUNT_BUCKETS: usize = 18;
 
-    /// Creates a histogram of durations. Its smallest class is a microsecond. Pages show the durations in seconds.
+    /// Creates a histogram of durations. Its smallest bucket is a microsecond. Pages show the durations in seconds.
     #[must_use]
     pub fn of_durations() -> Self {
-        Self::new((1e-6, 1e-9), Self::DURATION_CLASSES)
+        Self::new((1e-6, 1e-9), Self::DURATION_BUCKETS)
     }
 
     /// Creates a histogram of numbers.
     #[must_use]
     pub fn of_counts() -> Self {
-        Self::new((1.0, 1.0), Self::COUNT_CLASSES)
+        Self::new((1.0, 1.0), Self::COUNT_BUCKETS)
     }
 
-    fn new(units: (f64, f64), classes: usize) -> Self {
-        let classes = (0..classes).map(|_| AtomicU64::new(0)).collect();
-        Self { classes, sum: AtomicU64::new(0), units }
+    fn new(units: (f64, f64), buckets: usize) -> Self {
+        let buckets = (0..buckets).map(|_| AtomicU64::new(0)).collect();
+        Self { buckets, sum: AtomicU64::new(0), units }
     }
 
     /// Adds a duration.
@@ -66,9 +66,9 @@ impl Histogram {
     fn add(&self, size: u64, amount: u64, times: u64) {
         // The exponent of the smallest power of two that is not less than `size`.
         let power = size.saturating_sub(1).checked_ilog2().map_or(0, |power| power as usize + 1);
-        let class = self.classes.get(power).or(self.classes.last());
-        if let Some(class) = class {
-            class.fetch_add(times, Ordering::Relaxed);
+        let bucket = self.buckets.get(power).or(self.buckets.last());
+        if let Some(bucket) = bucket {
+            bucket.fetch_add(times, Ordering::Relaxed);
         }
         self.sum.fetch_add(amount.saturating_mul(times), Ordering::Relaxed);
     }
@@ -76,28 +76,28 @@ impl Histogram {
     /// Returns the number of measurements.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.classes.iter().map(|class| class.load(Ordering::Relaxed)).sum()
+        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the contents of a histogram [of durations](Self::of_durations).
     #[must_use]
     pub fn durations(&self) -> Durations {
-        let classes = self.classes.iter().map(|class| class.load(Ordering::Relaxed)).collect();
-        Durations { classes, sum_ns: self.sum.load(Ordering::Relaxed) }
+        let buckets = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
+        Durations { buckets, sum_ns: self.sum.load(Ordering::Relaxed) }
     }
 
     pub(super) fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
         let (size_unit, sum_unit) = self.units;
-        let counts = self.classes.iter().map(|class| class.load(Ordering::Relaxed));
-        let mut classes: Vec<_> =
+        let counts = self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed));
+        let mut buckets: Vec<_> =
             (0..).zip(counts).map(|(power, count)| (2f64.powi(power) * size_unit, count)).collect();
-        if let Some((bound, _)) = classes.last_mut() {
+        if let Some((bound, _)) = buckets.last_mut() {
             *bound = f64::INFINITY;
         }
-        let count = classes.iter().map(|(_, count)| count).sum();
+        let count = buckets.iter().map(|(_, count)| count).sum();
         #[expect(clippy::cast_precision_loss, reason = "a sum is for averages")]
         let sum = self.sum.load(Ordering::Relaxed) as f64 * sum_unit;
-        encoder.encode_histogram::<NoLabelSet>(sum, count, &classes, None)
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 }
 
@@ -106,11 +106,11 @@ mod tests {
     use super::*;
 
     fn counts(histogram: &Histogram) -> Vec<u64> {
-        histogram.classes.iter().map(|class| class.load(Ordering::Relaxed)).collect()
+        histogram.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect()
     }
 
     #[test]
-    fn each_size_is_counted_in_the_smallest_class_that_holds_it() {
+    fn each_size_is_counted_in_the_smallest_bucket_that_holds_it() {
         let histogram = Histogram::of_counts();
         for size in [0, 1, 2, 3, 4, 5, 65_536, 65_537, u64::MAX] {
             histogram.observe_count(size);

@@ -5,7 +5,7 @@
 //!
 //! ```
 //! # use quorate_node::{
-//! #     Node, Options, RestoreError, consensus::{Config, LogIndex, MemStorage, NodeId, SnapshotWriter},
+//! #     Node, Options, RestoreError, consensus::{Config, LogIndex, MemStorage, NodeId, WriteSnapshotFn},
 //! #     transport::MemNetwork,
 //! # };
 //! # use quorate_node::StateMachine;
@@ -17,7 +17,7 @@
 //! #     type Answer = ();
 //! #     fn apply(&mut self, _: LogIndex, _: &Bytes) {}
 //! #     fn query(&self, (): ()) {}
-//! #     fn snapshot(&self) -> SnapshotWriter { Box::new(|_| Ok(())) }
+//! #     fn snapshot(&self) -> WriteSnapshotFn { Box::new(|_| Ok(())) }
 //! #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
 //! # }
 //! # let network = MemNetwork::new();
@@ -41,8 +41,8 @@
 //! status are read when the page is rendered.
 
 mod durations;
+mod encoder;
 mod histogram;
-mod page;
 
 use std::{borrow::Cow, fmt, sync::Arc};
 
@@ -54,8 +54,8 @@ use prometheus_client::{
 };
 
 pub use durations::Durations;
+pub use encoder::{Encoder, MetricSource};
 pub use histogram::Histogram;
-pub use page::{MetricSource, Page};
 
 use crate::{consensus::NodeId, env::sync::Mutex};
 
@@ -99,12 +99,12 @@ impl Metrics {
 
 impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = Page::new(encoder);
-        self.own.describe(&mut page);
+        let mut out = Encoder::new(encoder);
+        self.own.collect(&mut out);
         // Release the lock before calling the sources, because one of them may take long.
         let added = self.added.lock().clone();
-        added.iter().for_each(|source| source.describe(&mut page));
-        page.finish()
+        added.iter().for_each(|source| source.collect(&mut out));
+        out.finish()
     }
 }
 

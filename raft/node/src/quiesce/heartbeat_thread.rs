@@ -54,7 +54,7 @@ impl HeartbeatThread {
             {
                 // Wake the nodes whose time has come, and send the next server heartbeats.
                 let now = clock.now();
-                let heartbeats = own.registry.change(|detector, calls| detector.turn(now, calls));
+                let heartbeats = own.registry.change(|detector, signals| detector.tick(now, signals));
                 let Some(transport) = &transport else { continue };
                 for (server, heartbeat) in heartbeats {
                     transport.send_server_heartbeat(server, heartbeat);
@@ -67,7 +67,7 @@ impl HeartbeatThread {
 
     /// Registers a node of `group`, whose loop then gets the calls of the failure detector.
     pub(crate) fn register(&self, group: GroupId, to_loop: LoopSender) -> Registration {
-        Registration::take(&self.registry, group, move |call| to_loop.control(Control::Quiesce(call)))
+        Registration::take(&self.registry, group, move |signal| to_loop.control(Control::Quiesce(signal)))
     }
 }
 
@@ -77,6 +77,6 @@ impl HeartbeatInbox for Weak<HeartbeatThread> {
         let now = heartbeat_thread.clock.now();
         heartbeat_thread
             .registry
-            .change(|detector, calls| detector.on_server_heartbeat(from, &heartbeat, now, calls));
+            .change(|detector, signals| detector.on_server_heartbeat(from, &heartbeat, now, signals));
     }
 }

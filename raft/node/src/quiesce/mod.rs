@@ -90,7 +90,7 @@ pub(crate) struct FailureDetector {
     groups: BTreeMap<GroupId, Group>,
     /// The quiesced leaders that must wake up at a certain time, the earliest first.
     timers: BTreeSet<(Duration, GroupId)>,
-    /// The time of the last turn.
+    /// The time of the last [tick](Self::tick).
     now: Duration,
 }
 
@@ -141,11 +141,11 @@ impl FailureDetector {
     }
 
     /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a group with
-    /// this one. Adds the nodes that must wake up to `calls`.
-    pub(crate) fn turn(
+    /// this one. Adds the nodes that must wake up to `signals`.
+    pub(crate) fn tick(
         &mut self,
         now: Duration,
-        calls: &mut QuiesceSignals,
+        signals: &mut QuiesceSignals,
     ) -> Vec<(NodeId, ServerHeartbeat)> {
         // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
         // elected other leaders.
@@ -160,34 +160,34 @@ impl FailureDetector {
             }
             heartbeats.push((*id, server.next_heartbeat(boot_id)));
         }
-        dead.into_iter().for_each(|server| self.wake_dependents(server, calls));
+        dead.into_iter().for_each(|server| self.wake_dependents(server, signals));
         debug_assert!(self.timers.len() <= self.groups.len(), "a group has at most one timer");
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
-            calls.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
+            signals.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
         }
         heartbeats
     }
 
-    /// Processes a server heartbeat from another server. Adds the nodes that it concerns to `calls`.
+    /// Processes a server heartbeat from another server. Adds the nodes that it concerns to `signals`.
     pub(crate) fn on_server_heartbeat(
         &mut self,
         from: NodeId,
         heartbeat: &ServerHeartbeat,
         now: Duration,
-        calls: &mut QuiesceSignals,
+        signals: &mut QuiesceSignals,
     ) {
         let server = self.servers.entry(from).or_insert_with(|| Peer::new(self.now));
         if server.is_old(heartbeat) {
             return;
         }
         if server.receive(heartbeat, now) {
-            self.wake_dependents(from, calls);
+            self.wake_dependents(from, signals);
         }
         for group in &heartbeat.awake {
-            self.on_awake(from, *group, calls);
+            self.on_awake(from, *group, signals);
         }
         for notice in &heartbeat.quiesced {
-            self.on_notice(from, *notice, calls);
+            self.on_notice(from, *notice, signals);
         }
     }
 
@@ -284,17 +284,17 @@ impl FailureDetector {
         self.servers.entry(id).or_insert_with(|| Peer::new(self.now))
     }
 
-    fn on_awake(&mut self, from: NodeId, id: GroupId, calls: &mut QuiesceSignals) {
+    fn on_awake(&mut self, from: NodeId, id: GroupId, signals: &mut QuiesceSignals) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         group.notice.take_if(|(leader, _)| *leader == from);
         if group.quiesced.is_some() {
-            calls.push((id, QuiesceSignal::WakeUp));
+            signals.push((id, QuiesceSignal::WakeUp));
         } else if group.notice.is_none() {
             self.groups.remove(&id);
         }
     }
 
-    fn on_notice(&mut self, from: NodeId, notice: QuiesceNotice, calls: &mut QuiesceSignals) {
+    fn on_notice(&mut self, from: NodeId, notice: QuiesceNotice, signals: &mut QuiesceSignals) {
         if self.groups.len() >= GROUPS_MAX && !self.groups.contains_key(&notice.group) {
             return;
         }
@@ -302,13 +302,13 @@ impl FailureDetector {
         // Ignore a quiesce notice from an older term. That leader may not know yet that it was replaced.
         if group.notice.is_none_or(|(_, known)| known.term <= notice.term) {
             group.notice = Some((from, notice));
-            calls.push((notice.group, QuiesceSignal::MayQuiesce));
+            signals.push((notice.group, QuiesceSignal::MayQuiesce));
         }
     }
 
     /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a server heartbeat
     /// from it was lost.
-    fn wake_dependents(&mut self, server: NodeId, calls: &mut QuiesceSignals) {
+    fn wake_dependents(&mut self, server: NodeId, signals: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
             group.notice.take_if(|(leader, _)| *leader == server);
             let relies = match &group.quiesced {
@@ -317,7 +317,7 @@ impl FailureDetector {
                 None => false,
             };
             if relies {
-                calls.push((*id, QuiesceSignal::WakeUp));
+                signals.push((*id, QuiesceSignal::WakeUp));
             }
         }
         self.groups.retain(|_, group| group.quiesced.is_some() || group.notice.is_some());

@@ -33,12 +33,12 @@ impl Registry {
 
     /// Has `change` change the failure detector, and then calls the nodes that it has added to the list.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FailureDetector, &mut QuiesceSignals) -> T) -> T {
-        let mut calls = QuiesceSignals::new();
-        let result = change(&mut self.detector.lock(), &mut calls);
-        if !calls.is_empty() {
+        let mut signals = QuiesceSignals::new();
+        let result = change(&mut self.detector.lock(), &mut signals);
+        if !signals.is_empty() {
             let nodes = self.nodes.lock();
-            for (group, call) in calls {
-                nodes.get(&group).into_iter().for_each(|node| node(call));
+            for (group, signal) in signals {
+                nodes.get(&group).into_iter().for_each(|node| node(signal));
             }
         }
         result

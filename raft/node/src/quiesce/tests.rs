@@ -15,7 +15,7 @@ struct Servers {
     watches: Vec<FailureDetector>,
     now: Duration,
     /// The servers whose nodes were called, and the reasons.
-    calls: Vec<(u64, QuiesceSignal)>,
+    signals: Vec<(u64, QuiesceSignal)>,
     /// Pairs of sender and receiver between which all server heartbeats are lost.
     cuts: Vec<(u64, u64)>,
 }
@@ -23,10 +23,10 @@ struct Servers {
 impl Servers {
     fn new() -> Self {
         let watches = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
-        let mut servers = Self { watches, now: Duration::ZERO, calls: Vec::new(), cuts: Vec::new() };
+        let mut servers = Self { watches, now: Duration::ZERO, signals: Vec::new(), cuts: Vec::new() };
         assert!((1..=3).all(|server| !servers.leader_quiesces(server)), "nothing is known of the others yet");
         servers.turns(3);
-        servers.calls.clear();
+        servers.signals.clear();
         servers
     }
 
@@ -38,9 +38,9 @@ impl Servers {
     fn turn(&mut self) {
         self.now += BEAT;
         for from in 1..=3 {
-            let (now, mut calls) = (self.now, QuiesceSignals::new());
-            let heartbeats = self.detector(from).turn(now, &mut calls);
-            self.note(from, &calls);
+            let (now, mut signals) = (self.now, QuiesceSignals::new());
+            let heartbeats = self.detector(from).tick(now, &mut signals);
+            self.note(from, &signals);
             for (to, heartbeat) in heartbeats {
                 if !self.cuts.contains(&(from, to.0)) {
                     self.deliver(from, to.0, &heartbeat);
@@ -54,14 +54,14 @@ impl Servers {
     }
 
     fn deliver(&mut self, from: u64, to: u64, heartbeat: &ServerHeartbeat) {
-        let (now, mut calls) = (self.now, QuiesceSignals::new());
-        self.detector(to).on_server_heartbeat(NodeId(from), heartbeat, now, &mut calls);
-        self.note(to, &calls);
+        let (now, mut signals) = (self.now, QuiesceSignals::new());
+        self.detector(to).on_server_heartbeat(NodeId(from), heartbeat, now, &mut signals);
+        self.note(to, &signals);
     }
 
-    fn note(&mut self, server: u64, calls: &QuiesceSignals) {
-        assert!(calls.iter().all(|(group, _)| *group == GROUP));
-        self.calls.extend(calls.iter().map(|(_, call)| (server, *call)));
+    fn note(&mut self, server: u64, signals: &QuiesceSignals) {
+        assert!(signals.iter().all(|(group, _)| *group == GROUP));
+        self.signals.extend(signals.iter().map(|(_, call)| (server, *call)));
     }
 
     fn leader_quiesces(&mut self, server: u64) -> bool {
@@ -84,16 +84,16 @@ impl Servers {
     }
 
     fn take_calls(&mut self) -> Vec<(u64, QuiesceSignal)> {
-        let mut calls = std::mem::take(&mut self.calls);
-        calls.sort_by_key(|(server, _)| *server);
-        calls.dedup();
-        calls
+        let mut signals = std::mem::take(&mut self.signals);
+        signals.sort_by_key(|(server, _)| *server);
+        signals.dedup();
+        signals
     }
 
     /// Returns the servers whose nodes were woken.
     fn woken(&mut self) -> Vec<u64> {
-        let calls = self.take_calls().into_iter();
-        calls.filter(|(_, call)| *call == QuiesceSignal::WakeUp).map(|(server, _)| server).collect()
+        let signals = self.take_calls().into_iter();
+        signals.filter(|(_, call)| *call == QuiesceSignal::WakeUp).map(|(server, _)| server).collect()
     }
 
     /// Replaces the process of a server with a new one.
@@ -191,7 +191,7 @@ fn a_heartbeat_that_comes_late_or_twice_changes_nothing() {
     let mut servers = Servers::new();
     assert!(servers.leader_quiesces(1));
     let now = servers.now + BEAT;
-    let heartbeats = servers.detector(1).turn(now, &mut QuiesceSignals::new());
+    let heartbeats = servers.detector(1).tick(now, &mut QuiesceSignals::new());
     let (to, notice) = heartbeats[0].clone();
     servers.deliver(1, to.0, &notice);
     servers.detector(1).wake_up(GROUP);
@@ -216,9 +216,9 @@ fn a_process_that_stood_still_wakes_all_its_nodes() {
     let mut servers = Servers::quiesced();
     servers.now += TIMEOUT;
     let now = servers.now;
-    let mut calls = QuiesceSignals::new();
-    servers.detector(1).turn(now, &mut calls);
-    assert!(calls.contains(&(GROUP, QuiesceSignal::WakeUp)));
+    let mut signals = QuiesceSignals::new();
+    servers.detector(1).tick(now, &mut signals);
+    assert!(signals.contains(&(GROUP, QuiesceSignal::WakeUp)));
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn what_is_too_much_for_one_heartbeat_is_said_with_the_next_ones() {
     for heartbeat in 1..=3 {
         // The first groups have news again in every server heartbeat.
         (1..=100).for_each(|group| detector.wake_up(GroupId(group)));
-        let heartbeats = detector.turn(BEAT * heartbeat, &mut QuiesceSignals::new());
+        let heartbeats = detector.tick(BEAT * heartbeat, &mut QuiesceSignals::new());
         told.extend(heartbeats[0].1.quiesced.iter().map(|notice| notice.group.0));
         told.extend(heartbeats[0].1.awake.iter().map(|group| group.0));
     }

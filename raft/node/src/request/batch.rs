@@ -52,7 +52,7 @@ impl<T> Outcomes<T> {
     pub(crate) fn combined(&self) -> Outcome<()> {
         match (self.unknown, self.refusal, self.responses.iter().flatten().count()) {
             (Some(reason), ..) => Outcome::Unknown(reason),
-            (None, Some(refusal), 0) => Outcome::NotAccepted(refusal),
+            (None, Some(refusal), 0) => Outcome::Refused(refusal),
             (None, Some(_), applied) => Outcome::Unknown(UnknownReason::PartlyApplied { applied }),
             (None, None, _) => Outcome::Applied(()),
         }
@@ -146,7 +146,7 @@ fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, u
         batch.open -= 1;
         match outcome {
             Outcome::Applied(response) => batch.outcomes.responses[position] = Some(response),
-            Outcome::NotAccepted(refusal) => _ = batch.outcomes.refusal.get_or_insert(refusal),
+            Outcome::Refused(refusal) => _ = batch.outcomes.refusal.get_or_insert(refusal),
             Outcome::Unknown(reason) => _ = batch.outcomes.unknown.get_or_insert(reason),
         }
     }

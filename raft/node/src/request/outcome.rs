@@ -12,7 +12,7 @@ pub enum Outcome<T> {
     /// The command was applied on this node, and this is the state machine's response. For a query, this is the answer.
     Applied(T),
     /// The request has not taken effect and never will. It is safe to try again.
-    NotAccepted(Refusal),
+    Refused(Refusal),
     /// The command may have taken effect, may still take effect, or may never do so. If the client tries again, the
     /// command may be applied twice, unless it is made so that this does no harm.
     Unknown(UnknownReason),
@@ -172,7 +172,7 @@ impl<T> Outcome<T> {
     pub fn applied(self) -> Option<T> {
         match self {
             Self::Applied(response) => Some(response),
-            Self::NotAccepted(_) | Self::Unknown(_) => None,
+            Self::Refused(_) | Self::Unknown(_) => None,
         }
     }
 
@@ -180,14 +180,14 @@ impl<T> Outcome<T> {
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
             Self::Applied(response) => Outcome::Applied(change(response)),
-            Self::NotAccepted(refusal) => Outcome::NotAccepted(refusal),
+            Self::Refused(refusal) => Outcome::Refused(refusal),
             Self::Unknown(reason) => Outcome::Unknown(reason),
         }
     }
 
     #[doc(hidden)]
     pub const fn refused(reason: RefusalReason, leader: Option<NodeId>) -> Self {
-        Self::NotAccepted(Refusal { reason, leader })
+        Self::Refused(Refusal { reason, leader })
     }
 }
 

@@ -164,7 +164,7 @@ impl NodeStatus {
     }
 
     /// Returns whether to wake the threads that wait for changes of the status, or for a leadership guard.
-    pub(super) fn is_news_after(&self, before: &Self) -> bool {
+    pub(super) fn must_notify(&self, before: &Self) -> bool {
         let guard = |status: &Self| status.guard.as_ref().map(Arc::as_ptr);
         self.differs_from(before) || guard(self) != guard(before)
     }

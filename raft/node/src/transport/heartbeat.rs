@@ -11,7 +11,7 @@ use crate::{
 
 /// A heartbeat from one server to another, with the changes since the last one.
 ///
-/// The documentation of the module `runtime::quiesce` explains what the receiver does with it.
+/// The documentation of the module `quiesce` explains what the receiver does with it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServerHeartbeat {
     /// A random number that the sender chose when it was started.

@@ -12,7 +12,7 @@ use super::{
     encoding::{EncodingError, decode_command, decode_new_command, read, write, write_verified},
 };
 use crate::{
-    consensus::{LogIndex, SnapshotWriter},
+    consensus::{LogIndex, WriteSnapshotFn},
     internals::call,
     state_machine::{RestoreError, StateMachine, UnknownCommand},
 };
@@ -78,7 +78,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
         call(query, &self.state);
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let state = self.state.clone();
         Box::new(move |output| {
             let written =

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use super::error::{Part, StopReason};
+use super::error::{Component, StopReason};
 use crate::consensus::{Entries, LogIndex, Ready, Snapshot, StorageError, StorageWriter};
 
 /// A job for the storage.
@@ -54,7 +54,7 @@ pub(crate) struct WriteReport {
     /// The result of installing a snapshot, if there was one: the last index that it contains.
     pub(crate) compacted: Option<Result<LogIndex, StorageError>>,
     /// If the storage is full, the reason.
-    pub(crate) shortage: Option<Arc<io::Error>>,
+    pub(crate) out_of_space: Option<Arc<io::Error>>,
 }
 
 /// A [`Writer`] with a storage of any type.
@@ -88,7 +88,7 @@ pub(crate) struct Writer<W: StorageWriter> {
     report: WriteReport,
     /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an attempt may be
     /// expensive.
-    shortage: Option<Arc<io::Error>>,
+    out_of_space: Option<Arc<io::Error>>,
     failure: Option<StopReason>,
 }
 
@@ -111,9 +111,9 @@ impl<W: StorageWriter> AnyWriter for Writer<W> {
             if std::mem::take(&mut writer.wants_sync) {
                 writer.make_durable()?;
             }
-            writer.report.shortage = match &writer.shortage {
-                Some(shortage) => Some(shortage.clone()),
-                None => shortage_of(writer.storage.check_space())?,
+            writer.report.out_of_space = match &writer.out_of_space {
+                Some(out_of_space) => Some(out_of_space.clone()),
+                None => full_reason(writer.storage.check_space())?,
             };
             Ok(std::mem::take(&mut writer.report))
         })
@@ -128,7 +128,7 @@ impl<W: StorageWriter> Writer<W> {
             staged: Staged::default(),
             wants_sync: false,
             report: WriteReport::default(),
-            shortage: None,
+            out_of_space: None,
             failure: None,
         }
     }
@@ -139,13 +139,13 @@ impl<W: StorageWriter> Writer<W> {
             return Err(reason.clone());
         }
         let result = catch_unwind(AssertUnwindSafe(|| work(self)))
-            .unwrap_or_else(|payload| Err(StopReason::panicked(Part::Storage, &*payload)));
+            .unwrap_or_else(|payload| Err(StopReason::panicked(Component::Storage, &*payload)));
         self.failure = result.as_ref().err().cloned();
         result
     }
 
     fn execute(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
-        if self.shortage.is_none() {
+        if self.out_of_space.is_none() {
             self.write_all(jobs)?;
         } else if self.defer_job(jobs) {
             self.storage.reclaim_space();
@@ -158,11 +158,11 @@ impl<W: StorageWriter> Writer<W> {
     /// Stages jobs until the storage is full, and keeps the rest for later.
     fn write_all(&mut self, mut jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
         debug_assert!(self.waiting.is_empty(), "no write overtakes one that waits for disk space");
-        self.shortage = None;
+        self.out_of_space = None;
         self.wants_sync = true;
         while let Some(job) = jobs.next() {
             self.write(job)?;
-            if self.shortage.is_some() {
+            if self.out_of_space.is_some() {
                 self.defer_job(jobs);
                 break;
             }
@@ -171,11 +171,11 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     fn write(&mut self, job: WriteJob) -> Result<(), StopReason> {
-        debug_assert!(self.shortage.is_none(), "nothing is staged after a write that found no space");
+        debug_assert!(self.out_of_space.is_none(), "nothing is staged after a write that found no space");
         match job {
             WriteJob::Write(ready) => {
-                self.shortage = shortage_of(self.storage.stage(&ready))?;
-                if self.shortage.is_some() {
+                self.out_of_space = full_reason(self.storage.stage(&ready))?;
+                if self.out_of_space.is_some() {
                     self.waiting.push(WriteJob::Write(ready));
                 } else {
                     self.staged.add(&ready);
@@ -193,17 +193,17 @@ impl<W: StorageWriter> Writer<W> {
 
     /// Keeps writes until there is room. Returns whether the storage should look for room now.
     fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
-        let mut is_worth_while = false;
+        let mut should_retry = false;
         for job in jobs {
             match job {
                 WriteJob::Write(_) => self.waiting.push(job),
                 WriteJob::Compact { snapshot, keep, retention_bytes } => {
-                    is_worth_while |= self.compact(*snapshot, keep, retention_bytes);
+                    should_retry |= self.compact(*snapshot, keep, retention_bytes);
                 }
-                WriteJob::ReclaimSpace => is_worth_while = true,
+                WriteJob::ReclaimSpace => should_retry = true,
             }
         }
-        is_worth_while
+        should_retry
     }
 
     /// Installs a snapshot. Returns whether this has succeeded.
@@ -217,8 +217,8 @@ impl<W: StorageWriter> Writer<W> {
     /// Makes the staged writes durable, unless the storage is full.
     fn make_durable(&mut self) -> Result<(), StopReason> {
         if self.staged.must_sync {
-            if let Some(shortage) = shortage_of(self.storage.sync())? {
-                self.shortage = Some(shortage);
+            if let Some(out_of_space) = full_reason(self.storage.sync())? {
+                self.out_of_space = Some(out_of_space);
                 return Ok(());
             }
             self.report.syncs += 1;
@@ -232,7 +232,7 @@ impl<W: StorageWriter> Writer<W> {
 }
 
 /// If the storage is full, returns the reason and what to do about it. All other errors stop the node.
-fn shortage_of(result: Result<(), StorageError>) -> Result<Option<Arc<io::Error>>, StopReason> {
+fn full_reason(result: Result<(), StorageError>) -> Result<Option<Arc<io::Error>>, StopReason> {
     match result {
         Ok(()) => Ok(None),
         Err(StorageError::Full(error)) => Ok(Some(Arc::new(error))),

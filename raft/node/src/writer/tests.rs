@@ -129,19 +129,19 @@ fn what_does_not_fit_waits_in_its_order_and_is_not_reported() {
     let disk = Disk::with_room_for(1);
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), write(2, true), write(3, true)]).unwrap();
-    assert_eq!((report.number, report.readys, report.shortage.is_some()), (1, 1, true));
+    assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (1, 1, true));
     assert_eq!(disk.calls(), ["stage", "refuse", "sync"]);
 
     let report = writer.run([write(4, true)]).unwrap();
-    assert_eq!((report.readys, report.shortage.is_some()), (0, true));
+    assert_eq!((report.readys, report.out_of_space.is_some()), (0, true));
     assert_eq!(disk.calls(), [""; 0], "it is tried only when somebody asks");
 
     *disk.disk_full.lock() = 2;
     let report = writer.run([WriteJob::ReclaimSpace, write(5, true)]).unwrap();
-    assert_eq!((report.number, report.readys, report.shortage.is_some()), (3, 2, true));
+    assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (3, 2, true));
     *disk.disk_full.lock() = usize::MAX;
     let report = writer.run([WriteJob::ReclaimSpace]).unwrap();
-    assert_eq!((report.number, report.readys, report.shortage.is_some()), (5, 2, false));
+    assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (5, 2, false));
 }
 
 /// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make room.

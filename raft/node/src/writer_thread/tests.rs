@@ -11,7 +11,7 @@ use crate::{
     env::channel::bounded,
     error::StopReason,
     event::NodeKey,
-    util::latch::Ended,
+    util::latch::Latch,
     writer::Writer,
 };
 
@@ -91,7 +91,7 @@ type Events = Receiver<(NodeKey, Event)>;
 /// Does what the loop does with the task of a node.
 struct Node {
     task: Arc<WriteTask>,
-    ended: Ended,
+    ended: Latch,
 }
 
 impl Node {
@@ -99,7 +99,7 @@ impl Node {
         self.schedule_if(self.task.queue.push(&mut jobs.into_iter().collect()));
     }
 
-    fn close(self) -> Ended {
+    fn close(self) -> Latch {
         self.schedule_if(self.task.queue.close());
         self.ended
     }

@@ -4,7 +4,7 @@ use quorate::{
     NodeId,
     consensus::{
         Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
-        MajorityConfig, Membership, Proposal, Ready, Snapshot, SnapshotWriter, StorageWriter, Term,
+        MajorityConfig, Membership, Proposal, Ready, Snapshot, StorageWriter, Term, WriteSnapshotFn,
     },
 };
 
@@ -130,7 +130,7 @@ pub(super) fn write<W: StorageWriter>(storage: &mut W, ready: &Ready) -> Finding
 /// Saves a snapshot, written in pieces as a state machine does, and returns the result.
 pub(super) fn save<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Finding<Snapshot> {
     let data = snapshot.data.to_bytes()?;
-    let write: SnapshotWriter =
+    let write: WriteSnapshotFn =
         Box::new(move |to| data.chunks(700).try_for_each(|piece| to.write_all(piece)));
     Ok(storage.snapshot_saver().save(snapshot.last, snapshot.membership.clone(), write)?)
 }

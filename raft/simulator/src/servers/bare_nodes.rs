@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate::{
     Consistency, GroupId, NodeId,
-    consensus::{Envelope, LogIndex, Membership, SnapshotWriter, StateRole, wire},
+    consensus::{Envelope, LogIndex, Membership, StateRole, WriteSnapshotFn, wire},
     log::{DiskLog, DiskOptions},
     node::{Handle, Node, Outcome, RestoreError, StateMachine, StopReason, Ticket},
     transport::{Inbox as _, Transport},
@@ -55,7 +55,7 @@ impl StateMachine for Ledger {
         if is_complete { self.0.clone() } else { Contents::of_view(self.0.view.clone()) }
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let bytes = typed::encode(&self.0).unwrap_or_default();
         Box::new(move |output| output.write_all(&bytes))
     }
@@ -247,7 +247,7 @@ impl Program {
         let outcome =
             send().wait(self.context.plan.clients.timeout).ok().filter(|_| Process::current().is_alive())?;
         let Outcome::Applied(contents) = outcome else {
-            let refused = number.filter(|_| matches!(outcome, Outcome::NotAccepted(_)));
+            let refused = number.filter(|_| matches!(outcome, Outcome::Refused(_)));
             self.context.lock().groups[0].history.refused.extend(refused);
             return None;
         };

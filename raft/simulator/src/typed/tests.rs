@@ -82,7 +82,7 @@ impl TypedWorkload for Counting {
         assert!(done.began <= done.ended);
         match (done.command, done.result) {
             (Command::Add(more), Ok(_)) => self.surely += more,
-            (Command::Add(more), Err(CallError::NotAccepted(_))) => self.perhaps -= more,
+            (Command::Add(more), Err(CallError::Refused(_))) => self.perhaps -= more,
             (Command::Show, Ok(_)) => self.looks += 1,
             (Command::Add(_) | Command::Show, Err(_)) => {}
         }

@@ -9,8 +9,8 @@ use std::{cell::RefCell, io};
 
 use quorate::consensus::{
     ConfChange, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage, Membership, Proposal,
-    RaftState, Ready, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, SnapshotWriter, Storage,
-    StorageError, StorageWriter, Term,
+    RaftState, Ready, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, Storage, StorageError,
+    StorageWriter, Term, WriteSnapshotFn,
 };
 
 /// A bug of a storage.
@@ -484,7 +484,7 @@ impl SnapshotSaver for HastySaver {
         &self,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError> {
         let mut disk = self.0.clone();
         let snapshot = disk.snapshot_saver().save(last, membership, write)?;
@@ -501,7 +501,7 @@ impl SnapshotSaver for CarelessSaver {
         &self,
         last: EntryId,
         membership: Membership,
-        write: SnapshotWriter,
+        write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError> {
         let mut data = Vec::new();
         let _ = write(&mut data);

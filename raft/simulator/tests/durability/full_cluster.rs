@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     GroupId, NodeId,
-    consensus::{Config, LogIndex, Membership, SnapshotWriter, StateRole},
+    consensus::{Config, LogIndex, Membership, StateRole, WriteSnapshotFn},
     log::{DiskLog, DiskOptions},
     node::{Handle, Node, Options, Outcome, RefusalReason, RestoreError, StateMachine},
     transport::MemNetwork,
@@ -40,7 +40,7 @@ impl StateMachine for Count {
         self.0
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let count = self.0;
         Box::new(move |output| output.write_all(&count.to_be_bytes()))
     }
@@ -111,7 +111,7 @@ impl Cluster {
                 self.count = count;
                 Ok(())
             }
-            Outcome::NotAccepted(refusal) => Err(refusal.reason),
+            Outcome::Refused(refusal) => Err(refusal.reason),
             Outcome::Unknown(reason) => panic!("nobody knows what became of a command: {reason}"),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate::{
     GroupId, NodeId,
-    consensus::{HardState, Snapshot, SnapshotWriter, StorageError, StorageWriter as _},
+    consensus::{HardState, Snapshot, StorageError, StorageWriter as _, WriteSnapshotFn},
     internals::Overrides,
     log::{DiskLog, DiskOptions, DiskStorage, OpenError},
 };
@@ -66,7 +66,7 @@ pub(crate) fn open(files: &SimulatedFileSystem) -> Result<DiskStorage, OpenError
 /// Saves a snapshot, written in pieces.
 pub(crate) fn save(storage: &DiskStorage, snapshot: &Snapshot) -> Result<Snapshot, StorageError> {
     let data = snapshot.data.to_bytes()?;
-    let write: SnapshotWriter =
+    let write: WriteSnapshotFn =
         Box::new(move |to| data.chunks(700).try_for_each(|piece| to.write_all(piece)));
     storage.snapshot_saver().save(snapshot.last, snapshot.membership.clone(), write)
 }

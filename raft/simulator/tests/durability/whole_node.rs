@@ -31,8 +31,8 @@ use harness::envelope;
 use quorate::{
     GroupId, NodeId,
     consensus::{
-        Config, Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, SnapshotWriter,
-        StorageWriter,
+        Config, Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, StorageWriter,
+        WriteSnapshotFn,
     },
     internals::Overrides,
     log::{DiskLog, DiskOptions},
@@ -96,7 +96,7 @@ impl StateMachine for Texts {
 
     fn query(&self, (): ()) {}
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let state = self.state();
         let texts: Vec<_> = state.texts.iter().map(String::as_str).collect();
         let bytes = Self::snapshot_up_to(state.applied.0, &texts);

@@ -7,8 +7,8 @@ fn ids(servers: &[u64]) -> Vec<NodeId> {
     servers.iter().copied().map(NodeId).collect()
 }
 
-fn quorum(group: &str, voters: &[u64], impaired: &[u64]) -> Quorum {
-    Quorum { group: group.to_owned(), voters: ids(voters), outgoing: Vec::new(), impaired: ids(impaired) }
+fn quorum(group: &str, voters: &[u64], unhealthy: &[u64]) -> Quorum {
+    Quorum { group: group.to_owned(), voters: ids(voters), outgoing: Vec::new(), unhealthy: ids(unhealthy) }
 }
 
 /// Returns the statuses of a healthy cluster in which the first servers vote.
@@ -107,30 +107,33 @@ fn voters_are_checked_by_the_rules_of_the_fault_tolerance() {
     servers[0].quorums.push(quorum("a", &[1, 2, 3], &[3]));
     cut(&mut servers, 2, 4);
     let status = status(&servers);
-    let servers = Voters::new(&status.servers);
+    let servers = VoterHealth::new(&status.servers);
     assert_eq!(servers.check(MAIN_GROUP, &ids(&[1, 3])), Ok(()));
     assert_eq!(servers.check("a", &ids(&[1, 2, 3])), Ok(()));
-    assert_eq!(servers.check("a", &ids(&[1, 3])), Err((NodeId(3), Impairment::NotFollowing)));
-    assert_eq!(servers.check(MAIN_GROUP, &ids(&[1, 5])), Err((NodeId(5), Impairment::NoAnswer)));
+    assert_eq!(servers.check("a", &ids(&[1, 3])), Err((NodeId(3), Unhealthy::NotFollowing)));
+    assert_eq!(servers.check(MAIN_GROUP, &ids(&[1, 5])), Err((NodeId(5), Unhealthy::NoAnswer)));
     assert_eq!(
         servers.check(MAIN_GROUP, &ids(&[2, 4])),
-        Err((NodeId(2), Impairment::NoConnection(NodeId(4))))
+        Err((NodeId(2), Unhealthy::NoConnection(NodeId(4))))
     );
 }
 
 #[test]
 fn halted_replicas_are_accepted_only_in_a_group_without_a_healthy_one() {
-    let accepts = |impaired: &[u64], halted: usize| {
+    let accepts = |unhealthy: &[u64], halted: usize| {
         let mut servers = cluster(3, 3);
-        servers[0].quorums.push(quorum("a", &[1, 2, 3], impaired));
+        servers[0].quorums.push(quorum("a", &[1, 2, 3], unhealthy));
         let (method, cause, message) = (Method::Apply, FailureCause::Panic, String::new());
         let failure = Failure { group: "a".to_owned(), index: 7, method, cause, message, command: None };
         servers[..halted].iter_mut().for_each(|report| report.failures.push(failure.clone()));
-        Voters::new(&status(&servers).servers).accepting_failed_groups().check("a", &ids(&[1, 2, 3])).is_ok()
+        VoterHealth::new(&status(&servers).servers)
+            .accepting_failed_groups()
+            .check("a", &ids(&[1, 2, 3]))
+            .is_ok()
     };
     assert!(accepts(&[1, 2, 3], 3) && accepts(&[1, 2, 3], 2));
     assert!(!accepts(&[1, 2], 2), "n3 has the only good state");
-    assert!(!accepts(&[1, 2, 3], 1), "the others are impaired for another reason");
+    assert!(!accepts(&[1, 2, 3], 1), "the others are unhealthy for another reason");
 }
 
 /// Tries every set of missing links among five servers, and every set of failures that the result allows.

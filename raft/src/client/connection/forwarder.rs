@@ -6,9 +6,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
+    group_ref::GroupRef,
     pool::ConnectionPool,
     router::{Preference, Router},
-    target::Target,
 };
 use crate::{
     env::sync::Mutex,
@@ -48,7 +48,7 @@ impl Forwarder {
         if routers.len() >= ROUTERS_MAX && !routers.contains_key(&group) {
             routers.pop_first();
         }
-        let new = || Router::new(&self.pool, &Target::new("", Some(group)), Preference::Leader);
+        let new = || Router::new(&self.pool, &GroupRef::new("", Some(group)), Preference::Leader);
         let router = Arc::clone(routers.entry(group).or_insert_with(new));
         drop(routers);
         completion.mark_in_doubt();
@@ -58,7 +58,7 @@ impl Forwarder {
             completion.complete(Outcome::Applied(match result {
                 Ok(response) => response,
                 Err(CallError::Unknown(_)) => Response::Unknown,
-                Err(CallError::NotAccepted(refusal)) => Response::refused(refusal.reason),
+                Err(CallError::Refused(refusal)) => Response::refused(refusal.reason),
                 Err(_) => Response::NoReplica,
             }));
         };

@@ -4,17 +4,17 @@
 mod cluster_pin;
 mod download;
 mod forwarder;
+mod group_ref;
 mod pool;
 mod router;
 mod stream;
-mod target;
 
 pub(crate) use self::{
     cluster_pin::ClusterPin,
     download::Download,
     forwarder::Forwarder,
+    group_ref::GroupRef,
     pool::{Connection, ConnectionPool, RpcError, value_in},
     router::{Preference, Router},
     stream::RpcResult,
-    target::Target,
 };

@@ -190,8 +190,8 @@ impl ConnectionPool {
     }
 
     /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known already.
-    pub(crate) fn learn(&self, mut addresses: Vec<String>, is_current: bool) {
-        if !is_current {
+    pub(crate) fn learn(&self, mut addresses: Vec<String>, has_synced: bool) {
+        if !has_synced {
             return self.dialer.add_members(addresses);
         }
         addresses.retain(|address| !address.is_empty());
@@ -245,7 +245,7 @@ impl Connection {
             let was_connected = self.is_connected();
             match self.send(request).await {
                 // The server may have closed the old stream at this very moment, or may have been restarted.
-                Outcome::Unknown(_) | Outcome::NotAccepted(_) if was_connected => self.send(request).await,
+                Outcome::Unknown(_) | Outcome::Refused(_) if was_connected => self.send(request).await,
                 outcome => outcome,
             }
         };
@@ -297,7 +297,7 @@ impl Connection {
         }
         let connection = Arc::clone(self);
         if let Err(error) = thread::spawn("quorate-client", move || connection.run()) {
-            self.fail(Some(ConnectError::unanswered(&error)));
+            self.fail(Some(ConnectError::connect_failed(&error)));
         }
     }
 

@@ -26,15 +26,15 @@ use std::{
 };
 
 use super::{
+    group_ref::{GroupRef, Resolution},
     pool::{Connection, ConnectionPool},
     stream::{CHECK_INTERVAL, OnResponse, RpcResult},
-    target::{Lookup, Target},
 };
 use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::{Outcome, RefusalReason, Ticket, internals::Completion},
-    protocol::{GroupRequest, Read, Request, Response, Routing},
+    protocol::{GroupRequest, Read, Request, Response, Topology},
     task::wake_after,
     typed::CallError,
 };
@@ -62,7 +62,7 @@ pub(crate) enum Preference {
 /// Sends the requests for one group to other servers.
 pub(crate) struct Router {
     pool: Arc<ConnectionPool>,
-    target: Arc<Target>,
+    target: Arc<GroupRef>,
     preference: Preference,
     state: Mutex<RouterState>,
 }
@@ -71,13 +71,8 @@ pub(crate) struct Router {
 type Skipped = Vec<(String, CallError)>;
 
 impl Router {
-    pub(crate) fn new(pool: &Arc<ConnectionPool>, target: &Arc<Target>, preference: Preference) -> Arc<Self> {
-        Arc::new(Self {
-            pool: Arc::clone(pool),
-            target: Arc::clone(target),
-            preference,
-            state: Mutex::default(),
-        })
+    pub(crate) fn new(pool: &Arc<ConnectionPool>, to: &Arc<GroupRef>, preference: Preference) -> Arc<Self> {
+        Arc::new(Self { pool: Arc::clone(pool), target: Arc::clone(to), preference, state: Mutex::default() })
     }
 
     /// Sends any request to a server of the group. Does not wait.
@@ -87,14 +82,14 @@ impl Router {
 
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
     pub(crate) fn send_to_group(self: &Arc<Self>, request: GroupRequest, on_response: OnResponse) {
-        match self.target.lookup() {
-            Lookup::Final(group) => return self.attempt(&request.to(group), on_response, Vec::new()),
-            Lookup::Provisional(group) => {
+        match self.target.resolution() {
+            Resolution::Final(group) => return self.attempt(&request.to(group), on_response, Vec::new()),
+            Resolution::Provisional(group) => {
                 let target = Arc::clone(&self.target);
                 let on_response = move |outcome| on_response(target.check(group, outcome));
                 return self.attempt(&request.to(group), Box::new(on_response), Vec::new());
             }
-            Lookup::Unknown => {}
+            Resolution::Unknown => {}
         }
         let router = Arc::clone(self);
         let on_found = move |outcome| match outcome {
@@ -274,20 +269,20 @@ impl Router {
             if outcome.is_err() {
                 state.errors.record(&source.address, source.last_error().to_string());
             }
-            let routing = if let Ok(Response::Routing(routing)) = outcome { Some(routing) } else { None };
-            let leads = routing.as_ref().is_some_and(|routing| routing.leads);
-            let has_no_leader = routing.as_ref().is_some_and(|it| it.has_replica && it.leader.is_none());
+            let topology = if let Ok(Response::Topology(topology)) = outcome { Some(topology) } else { None };
+            let leads = topology.as_ref().is_some_and(|topology| topology.leads);
+            let has_no_leader = topology.as_ref().is_some_and(|it| it.has_replica && it.leader.is_none());
             let ends_wait = probe == Probe::AwaitLeader && (leads || has_no_leader || is_last);
             let waiters = if ends_wait { mem::take(&mut state.leader_waiters) } else { Vec::new() };
             drop(state);
-            if let Some(routing) = routing {
-                router.on_routing(&source, routing, group == router.target.id());
+            if let Some(topology) = topology {
+                router.on_topology(&source, topology, group == router.target.id());
             }
             // A waiter that is dropped finishes its pause, and asks again after its next attempt.
             waiters.into_iter().filter(|_| leads).for_each(|waiter| waiter.complete(Outcome::Applied(())));
         };
         let request = match probe {
-            Probe::AtOnce => GroupRequest::Routing,
+            Probe::AtOnce => GroupRequest::Topology,
             Probe::AwaitLeader => GroupRequest::AwaitLeader,
         };
         connection.send_with(&request.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
@@ -295,11 +290,11 @@ impl Router {
 
     /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile, the response is
     /// not `about_target`, but about the main group.
-    fn on_routing(self: &Arc<Self>, source: &Arc<Connection>, routing: Routing, about_target: bool) {
-        let Routing { members, is_current, replicas, leader, has_replica, leads } = routing;
-        self.pool.learn(members, is_current);
+    fn on_topology(self: &Arc<Self>, source: &Arc<Connection>, topology: Topology, about_target: bool) {
+        let Topology { members, has_synced, replicas, leader, has_replica, leads } = topology;
+        self.pool.learn(members, has_synced);
         let mut state = self.state.lock();
-        if !is_current || !about_target {
+        if !has_synced || !about_target {
             state.probed_at = None;
         }
         if !about_target {
@@ -364,7 +359,7 @@ impl Router {
 /// server that is down may come back with its own. It also gives up if the state has failed on all servers that answer.
 fn error_of(skipped: &Skipped) -> CallError {
     let rank = |error: &&CallError| match error {
-        CallError::NotAccepted(_) => 0,
+        CallError::Refused(_) => 0,
         CallError::Unreachable(_) => 1,
         _ => 2,
     };
@@ -453,7 +448,7 @@ impl RouterState {
         let error = match outcome {
             Ok(response) => error_in(response).map(str::to_owned),
             // The request was too large, or there were too many requests.
-            Err(CallError::NotAccepted(_)) => return,
+            Err(CallError::Refused(_)) => return,
             Err(_) => Some(source.last_error().to_string()),
         };
         let is_current = self.is_current(source);

@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::{
     OPERATION_TIMEOUT,
     balance::{LedGroup, balance},
+    move_blocker,
     preflight::{GRACE_PERIOD, check_healthy},
-    why_unsettled,
 };
 use crate::{
-    admin::{AdminError, BlockedOn, GroupStatus, Impairment, Voters, refused},
-    cluster::{Cluster, RESPONSE_TIMEOUT, reconciler::desired_members},
+    admin::{AdminError, BlockedOn, GroupStatus, Unhealthy, VoterHealth, refused},
+    cluster::{ClusterAgent, RESPONSE_TIMEOUT, reconciler::desired_members},
     consensus::{NodeId, TransferError},
     env::Instant,
     group::{GroupId, server_of},
@@ -23,7 +23,7 @@ use crate::{
 /// How long the balancing of leaders waits for groups that have none, and for replicas that are starting.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
-impl Cluster {
+impl ClusterAgent {
     /// Removes a group and its state.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
         if group <= GroupId::MAIN {
@@ -51,7 +51,7 @@ impl Cluster {
         block_on(self.check_version(group, &members, NodeId(new))).map_err(AdminError::Refused)?;
         self.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
-            Some(placement) if placement.has_voter_on(new) => Ok(why_unsettled(&placement)),
+            Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
             Some(_) => refused("another operation has moved the replica elsewhere meanwhile"),
             None => self.check_reply(GroupReply::NoGroup).map(|()| None),
         })
@@ -75,7 +75,7 @@ impl Cluster {
         let (name, consequence) =
             (self.name_of(group), format!("{server} cannot lead, because it is not healthy"));
         self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
-        self.wait_for(blocked_on, || Ok(is_joining().then(|| self.why_waiting(server))))?;
+        self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
         self.transfer_leader(group, server)
     }
 
@@ -87,7 +87,7 @@ impl Cluster {
                 Ok(to) => to,
                 Err(error) => return Some(Err(error)),
             };
-            // A leader accepts no commands during an attempt, so make none that cannot succeed.
+            // A leader refuses commands at the end of an attempt, so make none that cannot succeed.
             if !block_on(self.is_running(group, to)) {
                 let error =
                     format!("{server} does not answer, or does not run the group: choose another server");
@@ -131,8 +131,8 @@ impl Cluster {
         let Some(replica) = self.replica(group) else { return self.no_replica(group) };
         let is_leader = RefusalReason::Transfer(TransferError::AlreadyLeader);
         let leader = match replica.node.transfer_leader(to).await {
-            Outcome::NotAccepted(refusal) if refusal.reason != is_leader => refusal.leader,
-            Outcome::Applied(()) | Outcome::NotAccepted(_) => return Response::Done,
+            Outcome::Refused(refusal) if refusal.reason != is_leader => refusal.leader,
+            Outcome::Applied(()) | Outcome::Refused(_) => return Response::Done,
             Outcome::Unknown(_) => None,
         };
         // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
@@ -161,14 +161,14 @@ impl Cluster {
     /// Returns the named groups that have a leader, with their healthy voters. Also returns false if more may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.collect_status(RESPONSE_TIMEOUT);
-        let (voters, mut led, mut is_complete) = (Voters::new(&status.servers), Vec::new(), true);
+        let (voters, mut led, mut is_complete) = (VoterHealth::new(&status.servers), Vec::new(), true);
         for GroupStatus { id, name, mut servers, leader, .. } in
             self.admin(RESPONSE_TIMEOUT).groups_in(&status).unwrap_or_default()
         {
             servers.retain(|server| {
-                let impairment = voters.impairment(*server, &name);
-                is_complete &= impairment.is_none_or(|it| it == Impairment::NoAnswer || it.is_fault());
-                impairment.is_none()
+                let problem = voters.problem(*server, &name);
+                is_complete &= problem.is_none_or(|it| it == Unhealthy::NoAnswer || it.is_fault());
+                problem.is_none()
             });
             match leader.filter(|leader| status.servers.contains_key(leader)) {
                 Some(leader) => led.push(LedGroup { group: id, leader, servers }),

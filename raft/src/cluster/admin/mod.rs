@@ -2,7 +2,8 @@
 //!
 //! An operation writes the desired state into the [metadata](crate::metadata), and waits until the leaders of the groups
 //! have [reconciled](super::reconciler) their memberships with it. So it is safe to interrupt an operation, and to repeat
-//! it on another server. Before it changes anything, it [checks](preflight) that the servers on which it relies are healthy.
+//! it on another server. Before it changes the role of a server or a leader, it [checks](preflight)
+//! that the servers on which it relies are healthy.
 //!
 //! The functions here block, and run on the operation's own thread.
 
@@ -16,7 +17,7 @@ mod skip;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::Cluster;
+use super::ClusterAgent;
 use crate::{
     admin::{AdminError, BlockedOn, Operation, refused, spawn_operation},
     consensus::NodeId,
@@ -38,7 +39,7 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(10);
 /// The operations by the ids that their callers have chosen, each with the time of the caller's last request.
 pub(super) type Operations = BTreeMap<u64, (Operation, Instant)>;
 
-impl Cluster {
+impl ClusterAgent {
     /// Begins an operation, unless it has been begun. Returns its current state.
     ///
     /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server responds at once. If it
@@ -71,7 +72,7 @@ impl Cluster {
 
     fn execute(&self, id: u64, command: &AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         // A server that was started a moment ago has not applied the end of its log yet.
-        self.refresh_within(OPERATION_TIMEOUT)?;
+        self.sync_metadata_within(OPERATION_TIMEOUT)?;
         match *command {
             AdminCommand::Promote(server) => self.promote(server, blocked_on),
             AdminCommand::Demote(server) => self.demote(server, blocked_on),
@@ -109,7 +110,7 @@ impl Cluster {
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
     }
 
-    /// Waits until `check` finds no obstacle any more, or fails.
+    /// Waits until `check` no longer returns what blocks the operation, or fails.
     fn wait_for(
         &self,
         blocked_on: &BlockedOn,
@@ -143,7 +144,7 @@ fn parse_id(server: &str) -> Option<NodeId> {
 }
 
 /// Describes what a group waits for, unless it has its desired members.
-fn why_unsettled(placement: &Placement) -> Option<String> {
-    (!placement.is_settled)
+fn move_blocker(placement: &Placement) -> Option<String> {
+    (!placement.is_converged)
         .then(|| format!("a group does not have its replicas yet. {}", placement.describe_move()))
 }

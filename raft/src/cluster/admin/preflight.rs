@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::OPERATION_TIMEOUT;
 use crate::{
-    admin::{AdminError, BlockedOn, Impairment, Voters, refused},
-    cluster::{Cluster, PROBE_TIMEOUT},
+    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
+    cluster::{ClusterAgent, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
     group::{MAIN_NAME, METADATA_NAME, describe_group, server_of},
@@ -15,24 +15,24 @@ use crate::{
 /// How long an operation waits for a server that is not healthy, but may only be starting.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Returns an objection that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
-fn objection(consequence: &str, server: NodeId, impairment: Impairment<'_>) -> AdminError {
-    let remedy = if impairment == Impairment::NoAnswer { "start" } else { "repair" };
-    let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {impairment}");
-    if impairment.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
+/// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
+fn check_failed(consequence: &str, server: NodeId, problem: Unhealthy<'_>) -> AdminError {
+    let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
+    let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
+    if problem.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
 }
 
-impl Cluster {
-    /// Runs `check` on the statuses of all servers. Refuses the operation if it objects for the whole grace period, or because of
+impl ClusterAgent {
+    /// Runs `check` on the statuses of all servers. Refuses the operation if it fails for the whole grace period, or because of
     /// a fault.
     pub(super) fn preflight<T>(
         &self,
         blocked_on: &BlockedOn,
-        check: impl Fn(&Voters<'_>) -> Result<T, AdminError>,
+        check: impl Fn(&VoterHealth<'_>) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
         self.retry_with_grace(blocked_on, || {
             let servers = self.collect_status(PROBE_TIMEOUT).servers;
-            check(&Voters::new(&servers).accepting_failed_groups()).map(Some)
+            check(&VoterHealth::new(&servers).accepting_failed_groups()).map(Some)
         })
     }
 
@@ -55,21 +55,21 @@ impl Cluster {
     }
 }
 
-/// Objects with `consequence` unless `server` is healthy in the group with this name.
+/// Fails with `consequence` unless `server` is healthy in the group with this name.
 pub(super) fn check_healthy(
-    health: &Voters<'_>,
+    health: &VoterHealth<'_>,
     server: NodeId,
     group: &str,
     consequence: &str,
 ) -> Result<(), AdminError> {
-    let impairment = health.impairment(server, group);
-    impairment.map_or(Ok(()), |impairment| Err(objection(consequence, server, impairment)))
+    let problem = health.problem(server, group);
+    problem.map_or(Ok(()), |problem| Err(check_failed(consequence, server, problem)))
 }
 
-/// Objects to a command that takes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
+/// Refuses a command that removes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
 /// server that is not healthy.
 pub(super) fn check_removal(
-    health: &Voters<'_>,
+    health: &VoterHealth<'_>,
     node: NodeId,
     before: &ClusterMetadata,
     command: MetadataCommand,
@@ -77,13 +77,11 @@ pub(super) fn check_removal(
     let mut after = before.clone();
     let (_, changed) = after.apply(command);
     let check_majority = |what: &str, group: &str, voters: BTreeSet<u64>| {
-        health.check(group, &Vec::from_iter(voters.into_iter().map(NodeId))).map_err(
-            |(server, impairment)| {
-                let consequence =
-                    format!("without {node}, {what} would stop, because too few of the others are healthy");
-                objection(&consequence, server, impairment)
-            },
-        )
+        health.check(group, &Vec::from_iter(voters.into_iter().map(NodeId))).map_err(|(server, problem)| {
+            let consequence =
+                format!("without {node}, {what} would stop, because too few of the others are healthy");
+            check_failed(&consequence, server, problem)
+        })
     };
     check_majority("the cluster", MAIN_NAME, after.members.voters())?;
     check_majority("the cluster", METADATA_NAME, after.members.voters())?;
@@ -105,17 +103,17 @@ pub(super) fn check_removal(
     Ok(())
 }
 
-/// Objects if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on both servers
+/// Fails if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on both servers
 /// must not keep one from being replaced.
 pub(super) fn check_replacement(
-    health: &Voters<'_>,
+    health: &VoterHealth<'_>,
     old: NodeId,
     new: NodeId,
     metadata: &ClusterMetadata,
 ) -> Result<(), AdminError> {
     let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old.0));
     let names = names.map(|(_, placement)| &placement.name);
-    for name in names.filter(|name| health.impairment(old, name).is_none()) {
+    for name in names.filter(|name| health.problem(old, name).is_none()) {
         check_healthy(health, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
     }
     Ok(())

@@ -14,7 +14,7 @@ use slog::info;
 use super::OPERATION_TIMEOUT;
 use crate::{
     admin::{AdminError, BlockedOn, ReplicaStatus, refused},
-    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
+    cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
@@ -27,7 +27,7 @@ use crate::{
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl Cluster {
+impl ClusterAgent {
     /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
     pub(crate) fn rebuild(
         &self,
@@ -135,7 +135,7 @@ impl Cluster {
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
         // A state on disk that has as many entries as the snapshot would be used in its place. If the server crashes before this,
         // the rebuild has not succeeded, and the next comparison reports the difference again.
-        self.context.states.place(group, stopped.id()).discard()
+        self.context.states.dir(group, stopped.id()).discard()
     }
 
     /// Has a replica that was chosen as the right one store its state, when that contains the entries up to `at_least`. Otherwise

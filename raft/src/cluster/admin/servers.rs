@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{
-    OPERATION_TIMEOUT,
+    OPERATION_TIMEOUT, move_blocker,
     preflight::{check_healthy, check_removal, check_replacement},
-    why_unsettled,
 };
 use crate::{
-    admin::{AdminError, BlockedOn, Impairment, Voters, refused},
-    cluster::Cluster,
+    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
+    cluster::ClusterAgent,
     consensus::NodeId,
     group::{MAIN_NAME, METADATA_NAME},
     metadata::{
@@ -20,10 +19,10 @@ use crate::{
     task::block_on,
 };
 
-impl Cluster {
+impl ClusterAgent {
     /// Describes what a server that is joining or being promoted waits for.
-    pub(super) fn why_waiting(&self, node: NodeId) -> String {
-        block_on(self.join_obstacle(node)).unwrap_or_else(|| {
+    pub(super) fn describe_join(&self, node: NodeId) -> String {
+        block_on(self.join_blocker(node)).unwrap_or_else(|| {
             format!("{node} must receive the end of the log, and a majority must commit its new role")
         })
     }
@@ -37,8 +36,8 @@ impl Cluster {
                     "{server} had joined, but another operation has removed it meanwhile"
                 ));
             }
-            let unsettled = groups.unsettled().find(|(_, placement)| placement.has_voter_on(server.0));
-            Ok(unsettled.and_then(|(_, placement)| why_unsettled(placement)))
+            let converging = groups.converging().find(|(_, placement)| placement.has_voter_on(server.0));
+            Ok(converging.and_then(|(_, placement)| move_blocker(placement)))
         })
     }
 
@@ -68,7 +67,7 @@ impl Cluster {
         // need a replica on `old` until it is removed, and it may be down.
         self.remove_server(old, blocked_on)?;
         if self.context.server == old {
-            // This server learns nothing more. The groups that it has left have settled.
+            // This server learns nothing more. The groups that it has left have converged.
             return Ok(());
         }
         self.wait_for_replicas_on(new, blocked_on)
@@ -76,8 +75,8 @@ impl Cluster {
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
     pub(super) fn remove_server(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        let dismiss = |voters, down| MemberChange::Dismiss { node: node.0, voters, down };
-        match self.withdraw_vote(node, dismiss, blocked_on)? {
+        let decommission = |voters, down| MemberChange::Decommission { node: node.0, voters, down };
+        match self.remove_voter(node, decommission, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
                     "{node} is the last member of its cluster that votes: to end the cluster, stop it"
@@ -94,7 +93,7 @@ impl Cluster {
                 format!("{node} is leaving the group of the metadata: check that a majority of the others is running")
             };
             Ok((!metadata.members.was_removed(node))
-                .then(|| metadata.groups.why_needed(node).unwrap_or_else(in_metadata)))
+                .then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
         });
         // A server that removes itself learns nothing more from the cluster after its removal, and stops.
         let has_left = node == self.context.server && matches!(self.stop_reason(), Some(StopReason::Removed));
@@ -103,7 +102,7 @@ impl Cluster {
 
     /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
     /// checked again. `change` gets the voters, and those of them that are down.
-    fn withdraw_vote(
+    fn remove_voter(
         &self,
         node: NodeId,
         change: impl Fn(BTreeSet<u64>, BTreeSet<u64>) -> MemberChange,
@@ -113,16 +112,16 @@ impl Cluster {
             members.was_removed(node)
                 || members.get(node).is_some_and(|member| member.state == MemberState::Leaving)
         };
-        let plan = |health: &Voters<'_>| {
+        let plan = |health: &VoterHealth<'_>| {
             let metadata = self.context.metadata.read().clone();
             let voters = metadata.members.voters();
             // Removing a server that is down never reduces the number of replicas that work.
             let is_needed =
-                voters.contains(&node.0) && health.impairment(node, MAIN_NAME) != Some(Impairment::NoAnswer);
+                voters.contains(&node.0) && health.problem(node, MAIN_NAME) != Some(Unhealthy::NoAnswer);
             let down = voters
                 .iter()
                 .copied()
-                .filter(|voter| health.impairment(NodeId(*voter), MAIN_NAME).is_some())
+                .filter(|voter| health.problem(NodeId(*voter), MAIN_NAME).is_some())
                 .collect();
             let command = MetadataCommand::Members(change(voters, down));
             if is_needed {
@@ -157,7 +156,7 @@ impl Cluster {
         self.wait_for(blocked_on, || match self.member(node)? {
             member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
             member if member.is_voter() => Ok(None),
-            _ => Ok(Some(self.why_waiting(node))),
+            _ => Ok(Some(self.describe_join(node))),
         })?;
         self.wait_for_replicas_on(node, blocked_on)
     }
@@ -166,7 +165,7 @@ impl Cluster {
     pub(super) fn demote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
         let demote = |voters, down| MemberChange::Demote { node: node.0, generation, voters, down };
-        if self.withdraw_vote(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
+        if self.remove_voter(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
             return refused(format!(
                 "{node} is the last voter of its cluster: promote or add another server first"
             ));
@@ -182,8 +181,8 @@ impl Cluster {
                 )));
             }
             let groups = &self.context.metadata.read().groups;
-            let needing = groups.unsettled().find(|(_, placement)| placement.may_vote_on(node));
-            Ok(needing.and_then(|(_, placement)| why_unsettled(placement)))
+            let needing = groups.converging().find(|(_, placement)| placement.may_vote_on(node));
+            Ok(needing.and_then(|(_, placement)| move_blocker(placement)))
         })
     }
 
@@ -191,7 +190,7 @@ impl Cluster {
     fn wait_for_join(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<Member, AdminError> {
         self.wait_for(blocked_on, || {
             let is_joining = self.member(node)?.state == MemberState::Joining;
-            Ok(is_joining.then(|| self.why_waiting(node)))
+            Ok(is_joining.then(|| self.describe_join(node)))
         })?;
         self.member(node)
     }

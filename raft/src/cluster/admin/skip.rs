@@ -7,7 +7,7 @@ use super::preflight::GRACE_PERIOD;
 use crate::{
     admin::{AdminError, BlockedOn, refused},
     client::value_in,
-    cluster::{Cluster, PROBE_TIMEOUT},
+    cluster::{ClusterAgent, PROBE_TIMEOUT},
     consensus::NodeId,
     group::{GroupId, server_of},
     metadata::{GroupChange, MetadataCommand, Placement, Skip},
@@ -16,7 +16,7 @@ use crate::{
     task::{block_on, join_all},
 };
 
-impl Cluster {
+impl ClusterAgent {
     /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it. The skip fails
     /// if a replica does not answer, or does not catch up, within the grace period. It may have been starting.
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// Says whether this server has certainly not applied the command at `index`. If so, and if there is a `round`, it durably
-    /// promises to await the end of that. This may block.
+    /// promises not to apply it before that round has ended. This may block.
     pub(crate) fn promise_skip(&self, group: GroupId, index: u64, round: Option<u64>) -> Response {
         match (self.check_not_applied(group, index), round) {
             (Response::Value(_), Some(round)) => {

@@ -13,7 +13,7 @@ use super::{Reconciler, pause, tick};
 use crate::{
     client::{ConnectionPool, value_in},
     cluster::PROBE_TIMEOUT,
-    protocol::{Located, PeerRequest, Response},
+    protocol::{AnnounceReply, PeerRequest, Response},
     replica::ServerContext,
     task::any,
     util::backoff::Backoff,
@@ -69,16 +69,16 @@ pub(crate) async fn discover(
     addresses.extend(context.metadata.listed_addresses().into_values());
     addresses.retain(|address| !address.is_empty() && address != own);
     let (request, mut hints) =
-        (&PeerRequest::Locate { server: context.server, address: own.to_owned() }.into(), BTreeSet::new());
+        (&PeerRequest::Announce { server: context.server, address: own.to_owned() }.into(), BTreeSet::new());
     let ask =
         |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
     let was_removed = any(addresses.into_iter().map(ask), |(response, address)| {
         let was_removed = matches!(response, Ok(Response::Removed));
-        if let Ok((server, addresses)) = response.and_then(value_in::<Located>)
+        if let Ok((server, addresses)) = response.and_then(value_in::<AnnounceReply>)
             && server != context.server
         {
             // The server may advertise another address than the one that was asked, which may be a load balancer's.
-            context.metadata.locate(server, addresses.get(&server).unwrap_or(&address));
+            context.metadata.on_announce(server, addresses.get(&server).unwrap_or(&address));
             hints.extend(addresses.into_values());
         }
         was_removed

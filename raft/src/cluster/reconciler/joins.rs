@@ -15,8 +15,8 @@ use slog::warn;
 
 use super::{Reconciler, pause, tick};
 use crate::{
-    admin::{Impairment, Voters},
-    cluster::{Cluster, PROBE_TIMEOUT},
+    admin::{Unhealthy, VoterHealth},
+    cluster::{ClusterAgent, PROBE_TIMEOUT},
     consensus::NodeId,
     env::Instant,
     group::{GroupId, METADATA_NAME},
@@ -28,12 +28,12 @@ use crate::{
 /// The pause between two checks of the servers that are joining.
 const PAUSE: Duration = Duration::from_secs(1);
 
-impl Cluster {
+impl ClusterAgent {
     /// Returns why a server may not complete its join or its promotion yet.
     ///
     /// Two kinds of servers also wait for all groups that have not failed. The end of a replacement removes the old server. And the
     /// second voter cannot be removed again if it is lost, so it must not be lost with a part of the groups.
-    pub(in crate::cluster) async fn join_obstacle(&self, server: NodeId) -> Option<String> {
+    pub(in crate::cluster) async fn join_blocker(&self, server: NodeId) -> Option<String> {
         let (other, groups): (_, Vec<_>) = {
             let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
             let (member, voters) = (members.get(server)?, members.voters());
@@ -50,17 +50,17 @@ impl Cluster {
             .into_iter()
             .flatten()
             .collect();
-        let health = Voters::new(&servers);
+        let health = VoterHealth::new(&servers);
         let has_failed = |group: &str| {
-            other.and_then(|other| health.impairment(NodeId(other), group)).is_some_and(Impairment::is_fault)
+            other.and_then(|other| health.problem(NodeId(other), group)).is_some_and(Unhealthy::is_fault)
         };
         let mut awaited =
             [METADATA_NAME].into_iter().chain(groups.iter().map(String::as_str).filter(|it| !has_failed(it)));
-        Some(match awaited.find_map(|group| health.impairment(server, group))? {
-            Impairment::NoAnswer => format!(
+        Some(match awaited.find_map(|group| health.problem(server, group))? {
+            Unhealthy::NoAnswer => format!(
                 "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
             ),
-            impairment => format!("{server} {impairment}"),
+            problem => format!("{server} {problem}"),
         })
     }
 
@@ -69,11 +69,11 @@ impl Cluster {
         let check = |node: NodeId| async move {
             let member = self.context.metadata.read().members.get(node).cloned();
             if let Some(member) = member.filter(|member| member.is_learner)
-                && self.join_obstacle(node).await.is_none()
+                && self.join_blocker(node).await.is_none()
             {
                 // If this command is lost, it is repeated after the next check.
-                let settle = MemberChange::Settle { node: node.0, generation: member.generation };
-                drop(self.metadata_replica.submit(MetadataCommand::Members(settle).encode()));
+                let command = MemberChange::MarkConverged { node: node.0, generation: member.generation };
+                drop(self.metadata_replica.submit(MetadataCommand::Members(command).encode()));
             }
             self.is_running(GroupId::METADATA, node).await.then_some(node)
         };

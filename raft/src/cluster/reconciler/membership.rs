@@ -9,7 +9,7 @@ use std::{
 
 use super::plan::{DesiredMembers, Observed, Step};
 use crate::{
-    cluster::{Cluster, RESPONSE_TIMEOUT},
+    cluster::{ClusterAgent, RESPONSE_TIMEOUT},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
@@ -48,47 +48,47 @@ pub(in crate::cluster) fn desired_members(
 }
 
 /// Returns the commands that record in the metadata what a group with this membership has achieved.
-fn achievements(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<MetadataCommand> {
+fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<MetadataCommand> {
     if let Some(placement) = metadata.groups.group(group) {
-        let is_done = !placement.is_settled && *membership == placement.desired_membership();
-        let settle = GroupChange::Settle { group, generation: placement.generation };
-        return is_done.then_some(MetadataCommand::Groups(settle)).into_iter().collect();
+        let is_done = !placement.is_converged && *membership == placement.desired_membership();
+        let command = GroupChange::MarkConverged { group, generation: placement.generation };
+        return is_done.then_some(MetadataCommand::Groups(command)).into_iter().collect();
     }
     if group != GroupId::METADATA || membership.voters.is_joint() {
         return Vec::new();
     }
-    // The join of a learner does not end with a change of the membership, so `Joins` completes it.
+    // The join of a learner does not end with a change of the membership, so `check_joins` completes it.
     let has_role = |(node, member): &(NodeId, &Member)| match (member.state, member.is_learner) {
         (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(*node),
         (MemberState::Changing, true) => membership.learners.contains(node),
         _ => false,
     };
-    let settled = metadata.members.iter().filter(has_role);
+    let converged = metadata.members.iter().filter(has_role);
     let has_left = |node: &NodeId| !membership.contains(*node) && !metadata.groups.has_replicas_on(*node);
-    let forgotten = metadata.members.in_state(MemberState::Leaving).filter(has_left);
-    let changes = settled
-        .map(|(node, member)| MemberChange::Settle { node: node.0, generation: member.generation })
-        .chain(forgotten.map(|node| MemberChange::Forget(node.0)));
+    let removed = metadata.members.in_state(MemberState::Leaving).filter(has_left);
+    let changes = converged
+        .map(|(node, member)| MemberChange::MarkConverged { node: node.0, generation: member.generation })
+        .chain(removed.map(|node| MemberChange::Remove(node.0)));
     changes.map(MetadataCommand::Members).collect()
 }
 
 /// Returns whether the leader of the metadata has anything to do, if the metadata are current.
-pub(super) fn are_metadata_unsettled(metadata: &ClusterMetadata, membership: &Membership) -> bool {
+pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Membership) -> bool {
     let step = |desired: DesiredMembers| desired.next_step(membership, &Observed::default());
     desired_members(metadata, GroupId::METADATA).map(step) != Some(Step::Done)
-        || !achievements(metadata, GroupId::METADATA, membership).is_empty()
+        || !done_changes(metadata, GroupId::METADATA, membership).is_empty()
 }
 
 /// Changes the membership of the group that `replica` leads.
 pub(super) struct MembershipTask {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     replica: Arc<Replica>,
     /// The entry that each learner must receive before it is promoted.
     targets: BTreeMap<NodeId, LogIndex>,
 }
 
 impl MembershipTask {
-    pub(super) fn new(cluster: Arc<Cluster>, replica: Arc<Replica>) -> Self {
+    pub(super) fn new(cluster: Arc<ClusterAgent>, replica: Arc<Replica>) -> Self {
         Self { cluster, replica, targets: BTreeMap::new() }
     }
 
@@ -96,9 +96,9 @@ impl MembershipTask {
     pub(super) async fn run(mut self) -> Result<(), String> {
         let (group, mut pauses) = (self.replica.group, Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0));
         loop {
-            let Some((status, desired, achieved)) = self.read_current().await? else { return Ok(()) };
-            if !achieved.is_empty() {
-                self.record(&status.membership, &achieved).await?;
+            let Some((status, desired, done)) = self.read_current().await? else { return Ok(()) };
+            if !done.is_empty() {
+                self.record(&status.membership, &done).await?;
                 continue;
             }
             let (step, problems) = self.plan(group, &desired, &status).await;
@@ -125,13 +125,13 @@ impl MembershipTask {
         if !self.replica.leads() {
             return Ok(None);
         }
-        if !self.cluster.refresh().await {
+        if !self.cluster.sync_metadata().await {
             return Err("the metadata have no leader".to_owned());
         }
         let found = {
             let metadata = self.cluster.context.metadata.read();
             desired_members(&metadata, group)
-                .map(|desired| (desired, achievements(&metadata, group, &before.membership)))
+                .map(|desired| (desired, done_changes(&metadata, group, &before.membership)))
         };
         result_of(timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await)?;
         let after = node.status().core;
@@ -140,8 +140,7 @@ impl MembershipTask {
         }
         // A new leader may only now have applied a change of its predecessor.
         let is_unchanged = after.membership == before.membership;
-        Ok(found
-            .map(|(desired, achieved)| (after, desired, if is_unchanged { achieved } else { Vec::new() })))
+        Ok(found.map(|(desired, done)| (after, desired, if is_unchanged { done } else { Vec::new() })))
     }
 
     /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong with them.
@@ -218,10 +217,7 @@ impl MembershipTask {
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
         }
-        Ok((
-            node,
-            has_log && (group != GroupId::METADATA || self.cluster.join_obstacle(node).await.is_none()),
-        ))
+        Ok((node, has_log && (group != GroupId::METADATA || self.cluster.join_blocker(node).await.is_none())))
     }
 
     /// Changes the membership, and waits until that is settled.
@@ -244,7 +240,7 @@ impl MembershipTask {
 fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<(), String> {
     match outcome.ok_or("a majority of the replicas does not answer")? {
         Outcome::Applied(_) => Ok(()),
-        Outcome::NotAccepted(refusal) => Err(refusal.to_string()),
+        Outcome::Refused(refusal) => Err(refusal.to_string()),
         Outcome::Unknown(reason) => Err(reason.to_string()),
     }
 }

@@ -11,8 +11,8 @@
 //! - On the leader of the metadata, it completes the [joins](joins) of learners, and cancels those of servers that
 //!   do not answer.
 //!
-//! The thread polls all loops together, so one that waits for another server delays no other. Only this server's own disk can
-//! block the thread.
+//! The thread polls all loops together, so one that waits for another server delays no other. Two things block the thread: this
+//! server's disk, and the start or stop of a replica, which runs code of the user.
 
 pub(super) mod discovery;
 
@@ -35,8 +35,8 @@ use std::{
 use slog::o;
 
 pub(super) use self::membership::desired_members;
-use self::membership::{MembershipTask, are_metadata_unsettled};
-use super::Cluster;
+use self::membership::{MembershipTask, is_metadata_converging};
+use super::ClusterAgent;
 use crate::{
     data_dir::{DataDir, Stage},
     env::{Instant, thread},
@@ -60,7 +60,7 @@ const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration
 /// The shortest and the longest pause before the other servers are asked again which versions they support.
 const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
-impl Cluster {
+impl ClusterAgent {
     /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends. `seeds` are
     /// the addresses of servers that the program has given.
     ///
@@ -82,7 +82,7 @@ impl Cluster {
 }
 
 struct Reconciler {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     /// The address of this server.
     address: String,
     conditions: Conditions,
@@ -109,11 +109,11 @@ impl Reconciler {
     fn run(&self, mut directory: DataDir, seeds: &[String], join_timeout: Duration, stopped: Ticket<()>) {
         let duties: [Pin<Box<dyn Future<Output = ()>>>; _] = [
             Box::pin(self.follow_metadata()),
-            Box::pin(self.register_address(directory.identity().store)),
+            Box::pin(self.register_address(directory.identity().dir_id)),
             Box::pin(self.log_readiness()),
             Box::pin(self.reconcile_replicas()),
-            Box::pin(self.restart_released()),
-            Box::pin(self.help_halted()),
+            Box::pin(self.restart_unblocked()),
+            Box::pin(self.unblock_halted()),
             Box::pin(self.watch_joins(join_timeout)),
             Box::pin(self.change_members()),
             Box::pin(self.upgrade()),
@@ -121,7 +121,7 @@ impl Reconciler {
         ];
         let until_removed = async {
             until(self.find_servers(seeds), self.update_directory(&mut directory)).await;
-            self.store(&mut directory, Stage::Removed);
+            self.store_stage(&mut directory, Stage::Removed);
             self.cluster.fail(&StopReason::Removed);
         };
         let mut all = pin!(until(async { drop(stopped.await) }, until(until_removed, join_all(duties))));
@@ -138,14 +138,14 @@ impl Reconciler {
         // When to repeat the changes that have failed.
         let mut retries = BTreeMap::<GroupId, (Instant, Backoff)>::new();
         loop {
-            let mut unsettled = self.unsettled_groups();
-            retries.retain(|group, _| unsettled.binary_search(group).is_ok());
+            let mut converging = self.converging_groups();
+            retries.retain(|group, _| converging.binary_search(group).is_ok());
             if retries.is_empty() {
                 self.conditions.clear(Kind::MembershipDelayed);
             }
             // Groups that fail again and again must not take the places of the others.
-            unsettled.sort_by_key(|group| (*group > GroupId::MAIN, retries.get(group).map(|(due, _)| *due)));
-            for group in unsettled {
+            converging.sort_by_key(|group| (*group > GroupId::MAIN, retries.get(group).map(|(due, _)| *due)));
+            for group in converging {
                 if group > GroupId::MAIN && changes.len() >= CHANGES_MAX {
                     break;
                 }
@@ -186,11 +186,11 @@ impl Reconciler {
     }
 
     /// Returns the groups that do not have their desired members, in the order of their ids.
-    fn unsettled_groups(&self) -> Vec<GroupId> {
+    fn converging_groups(&self) -> Vec<GroupId> {
         let membership = self.cluster.metadata_replica.node.status().core.membership;
         let metadata = self.cluster.context.metadata.read();
-        let own = are_metadata_unsettled(&metadata, &membership).then_some(GroupId::METADATA);
-        own.into_iter().chain(metadata.groups.unsettled().map(|(group, _)| group)).collect()
+        let own = is_metadata_converging(&metadata, &membership).then_some(GroupId::METADATA);
+        own.into_iter().chain(metadata.groups.converging().map(|(group, _)| group)).collect()
     }
 
     async fn upgrade(&self) {

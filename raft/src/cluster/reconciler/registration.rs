@@ -10,7 +10,7 @@ use crate::{
     cluster::RESPONSE_TIMEOUT,
     data_dir::{DataDir, Stage},
     health::{Kind, event},
-    metadata::{Admission, Member, MemberState, NewMember},
+    metadata::{Member, MemberInfo, MemberState, NewMember},
     protocol::Response,
     task::timeout,
     util::{backoff::Backoff, list},
@@ -25,8 +25,8 @@ impl Reconciler {
     pub(super) async fn follow_metadata(&self) {
         let cluster = &self.cluster;
         loop {
-            if self.has_leader() && !cluster.context.metadata.is_current() {
-                cluster.refresh().await;
+            if self.has_leader() && !cluster.context.metadata.has_synced() {
+                cluster.sync_metadata().await;
             } else if let Some(command) = cluster.unreported_versions().filter(|_| self.has_leader()) {
                 timeout(RESPONSE_TIMEOUT, cluster.propose(&[command])).await;
             }
@@ -35,14 +35,14 @@ impl Reconciler {
     }
 
     /// Writes the address of this server into the metadata whenever they have another one.
-    pub(super) async fn register_address(&self, store: u64) {
+    pub(super) async fn register_address(&self, dir_id: u64) {
         let (context, address) = (&self.cluster.context, &self.address);
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, context.seed);
         let has_moved =
             || context.metadata.read().members.get(context.server).is_some_and(|own| own.address != *address);
         loop {
-            when(|| (context.metadata.is_current() && has_moved() && self.has_leader()).then_some(())).await;
-            match timeout(RESPONSE_TIMEOUT, self.cluster.register(NewMember::new(address, store))).await {
+            when(|| (context.metadata.has_synced() && has_moved() && self.has_leader()).then_some(())).await;
+            match timeout(RESPONSE_TIMEOUT, self.cluster.register(NewMember::new(address, dir_id))).await {
                 Some(Response::Value(_)) => {
                     info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
                 }
@@ -62,9 +62,9 @@ impl Reconciler {
     /// Logs when the server has its role and a leader for the first time.
     pub(super) async fn log_readiness(&self) {
         let metadata = &self.cluster.context.metadata;
-        let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Settled;
+        let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Active;
         let ready = || {
-            let main = metadata.is_current().then(|| self.cluster.main_status().core)?;
+            let main = metadata.has_synced().then(|| self.cluster.main_status().core)?;
             let has_role = main.membership.voters.contains(main.id)
                 || metadata.read().members.get(main.id).is_some_and(is_learner);
             (has_role && main.leader.is_some()).then_some(main)
@@ -84,15 +84,15 @@ impl Reconciler {
             if let Some(reason) = cluster.stop_reason().filter(|_| cluster.main.ended().is_none()) {
                 cluster.fail(&reason);
             }
-            if let Stage::Member { admission, log } = directory.identity().stage.clone() {
-                let admission = Admission { addresses: metadata.latest_addresses(), ..admission };
-                self.store(directory, Stage::Member { admission, log });
+            if let Stage::Member { info, log } = directory.identity().stage.clone() {
+                let info = MemberInfo { addresses: metadata.latest_addresses(), ..info };
+                self.store_stage(directory, Stage::Member { info, log });
             }
             tick().await;
         }
     }
 
-    pub(super) fn store(&self, directory: &mut DataDir, stage: Stage) {
+    pub(super) fn store_stage(&self, directory: &mut DataDir, stage: Stage) {
         let error = (directory.identity().stage != stage).then(|| directory.set_stage(stage).err()).flatten();
         let message = |error| {
             format!(

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::{Reconciler, pause, tick, when};
 use crate::{
     admin::ReplicaStatus,
-    cluster::{Cluster, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     group::{GroupId, server_of},
     health::{Kind, raise},
     metadata::{GroupChange, MetadataCommand},
@@ -26,7 +26,7 @@ impl Reconciler {
     pub(super) async fn reconcile_replicas(&self) {
         let context = &self.cluster.context;
         // An outdated table may lack a replica that was moved to this server.
-        when(|| context.metadata.is_current().then_some(())).await;
+        when(|| context.metadata.has_synced().then_some(())).await;
         // Groups may have been removed while this server was down.
         let stored = context.log().and_then(|log| log.groups().ok());
         let (mut due, mut has_removed) = (BTreeSet::from_iter(stored.unwrap_or_default()), true);
@@ -64,17 +64,17 @@ impl Reconciler {
     }
 
     /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
-    pub(super) async fn restart_released(&self) {
+    pub(super) async fn restart_unblocked(&self) {
         let (cluster, failures) = (&self.cluster, &self.cluster.context.failures);
         loop {
             for (group, failure) in failures.halted() {
                 cluster.context.learn_skips(group);
-                let is_released = match failures.skips.is_skipped(group, failure.index) {
+                let may_restart = match failures.skips.is_skipped(group, failure.index) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
                 };
-                if is_released {
+                if may_restart {
                     cluster.restart_replica(group, || {});
                 }
             }
@@ -82,11 +82,11 @@ impl Reconciler {
         }
     }
 
-    pub(super) async fn help_halted(&self) {
+    pub(super) async fn unblock_halted(&self) {
         loop {
             let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.cluster.context.seed);
             while !self.cluster.context.failures.halted().is_empty() {
-                help_halted(&self.cluster).await;
+                unblock_halted(&self.cluster).await;
                 pause(pauses.next()).await;
             }
             tick().await;
@@ -95,7 +95,7 @@ impl Reconciler {
 }
 
 /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
-async fn help_halted(cluster: &Cluster) {
+async fn unblock_halted(cluster: &ClusterAgent) {
     for (group, failure) in cluster.context.failures.halted() {
         let promised = cluster.context.failures.skips.of(group).promises.remove(&failure.index);
         if let Some(round) = promised.filter(|_| failure.cause == FailureCause::Promise) {

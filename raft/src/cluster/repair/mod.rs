@@ -14,7 +14,7 @@ use std::{
 };
 
 pub(crate) use self::{peers::RemotePeers, source::RepairSource};
-use super::{Cluster, PROBE_TIMEOUT, Workers};
+use super::{ClusterAgent, PROBE_TIMEOUT, Workers};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
@@ -22,7 +22,7 @@ use crate::{
     health::Kind,
     log::DiskLog,
     protocol::{Batch, GroupRequest},
-    repair::{Progress, Repairer, Scrubber},
+    repair::{RepairState, Repairer, Scrubber},
     replica::Replica,
     sessions::SessionCommand,
     task::{block_on, timeout},
@@ -42,7 +42,7 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the thread that repairs the log of a running server remembers.
 struct Repairs {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterAgent>,
     repairer: Repairer,
     /// The addresses that the program has given.
     seeds: Vec<String>,
@@ -53,7 +53,7 @@ struct Repairs {
     next_round: Instant,
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Starts the thread that scrubs and repairs the log. Close the connections before you stop it.
     pub(crate) fn start_repairs(
         self: &Arc<Self>,
@@ -93,10 +93,10 @@ impl Repairs {
             let peers = RemotePeers::new(&cluster.pool, &cluster.context, &seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
-                    Progress::Repaired => self.finish(group),
-                    Progress::Underway => is_underway = true,
-                    Progress::Waiting(reason) => waiting.push((group, reason)),
-                    Progress::NeedsSnapshot { index, in_other_state } => {
+                    RepairState::Repaired => self.finish(group),
+                    RepairState::Underway => is_underway = true,
+                    RepairState::Waiting(reason) => waiting.push((group, reason)),
+                    RepairState::NeedsSnapshot { index, in_other_state } => {
                         waiting.push((group, self.request_snapshot(group, index, in_other_state)));
                     }
                 }
@@ -143,7 +143,7 @@ impl Repairs {
         // No follower can get this entry, so nothing is committed any more. A replica that is not running can discard it.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
-            self.extend_log(&replica);
+            self.propose_noop(&replica);
         } else if blocks_commit && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
             self.stop_for_repair(&replica, index);
         }
@@ -164,8 +164,8 @@ impl Repairs {
     }
 
     /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
-    fn extend_log(&self, replica: &Replica) {
-        let command = SessionCommand::PassTime.encode();
+    fn propose_noop(&self, replica: &Replica) {
+        let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    cluster::{Cluster, RESPONSE_TIMEOUT, state_copy},
+    cluster::{ClusterAgent, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
@@ -23,7 +23,7 @@ const RESPONSE_BYTES: usize = 256 << 10;
 pub(crate) struct RepairSource {
     pub(crate) context: Arc<ServerContext>,
     /// `None` while the server is starting.
-    pub(crate) cluster: Option<Arc<Cluster>>,
+    pub(crate) cluster: Option<Arc<ClusterAgent>>,
 }
 
 impl RepairSource {

@@ -1,27 +1,28 @@
 //! The protocol by which servers create a cluster together, without a coordinator.
 //!
-//! All servers are given the same list of addresses. Each of them has chosen a random number for its directory, its
-//! **store**. The servers repeatedly ask each other for their [`BootstrapState`], and go through three stages:
+//! All servers are given the same list of addresses. Each of them has chosen a random number for its directory, the
+//! **directory id**. The servers repeatedly ask each other for their [`BootstrapState`], and go through three stages, as in
+//! a two-phase commit:
 //!
-//! 1. **Willing.** A server sends its store and its list to the others. When all others have answered that they are
-//!    willing too, and have the same list, it knows all stores. Together they are the [`InitialMembers`].
-//! 2. **Bound.** It first stores these members on disk, and then tells the others that it is bound to them. It never
-//!    binds itself to other members.
-//! 3. **Created.** When all others have answered that they are bound to the same members, the cluster exists. The
+//! 1. **Proposed.** A server sends its directory id and its list to the others. When all others have proposed the same
+//!    list, it knows all directory ids. Together they are the [`InitialMembers`].
+//! 2. **Prepared.** It first stores these members on disk, and then tells the others that it is prepared for them. It never
+//!    prepares for other members.
+//! 3. **Created.** When all others have answered that they are prepared for the same members, the cluster exists. The
 //!    cluster's id is a hash of its initial members, and the node id of each server is its position among them.
 //!
-//! **This cannot create two clusters.** A cluster exists only if all of its stores are bound to it, and each store
-//! binds itself only once. So two clusters never have a store in common. A server whose directory was emptied has a
-//! new store. The others are not willing any more, because they are bound, and this server is told to join.
+//! **This cannot create two clusters.** A cluster exists only if all of its directories are prepared for it, and each
+//! directory is prepared only once. So two clusters never have a directory in common. A server whose directory was emptied
+//! has a new directory id. The others no longer propose, because they are prepared, and this server is told to join.
 //!
-//! **Servers can crash at any time.** A server that was bound continues with the same members after its restart. If
+//! **Servers can crash at any time.** A server that was prepared continues with the same members after its restart. If
 //! the cluster was created meanwhile, any member tells it so.
 //!
-//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are bound to a store
-//! that is lost. There are two cases. If one of them has learned that the lost store was bound too, the cluster exists
-//! or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can never
-//! exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
-//! exists. So a server **gives up** if it finds such a conflict at a server that it does not know to be bound. From then on
+//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are prepared for members of
+//! which one has lost its directory. There are two cases. If one of them has learned that this member was prepared too, the
+//! cluster exists or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can
+//! never exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
+//! exists. So a server **gives up** if it finds such a conflict at a server that it does not know to be prepared. From then on
 //! it does not create the cluster, and tells the others so. The bootstrap fails when all servers have given up
 //! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted often.
 
@@ -41,8 +42,8 @@ pub(super) enum Step {
     Ask,
     /// Join the cluster that the server at this address has created without this one.
     Join(String),
-    /// Store these servers on disk, and then call [`Bootstrap::bind`].
-    Bind(InitialMembers),
+    /// Store these servers on disk, and then call [`Bootstrap::prepare`].
+    Prepare(InitialMembers),
     /// Start as a member of this cluster.
     Begin(InitialMembers),
 }
@@ -50,7 +51,7 @@ pub(super) enum Step {
 /// The reasons why another server cannot create the cluster with this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Conflict {
-    /// One of the two is bound to a store that is lost.
+    /// One of the two is prepared for members of which one has lost its directory.
     Emptied,
     /// The other server was configured to join a cluster.
     Joins,
@@ -61,15 +62,15 @@ enum Conflict {
 pub(super) struct Bootstrap {
     own: InitialMember,
     addresses: BTreeSet<String>,
-    /// The servers that are willing, including this server, by their addresses.
-    willing: BTreeMap<String, InitialMember>,
-    /// The members to which another server is bound. This server is one of them.
+    /// The servers that have proposed this cluster, including this server, by their addresses.
+    proposed: BTreeMap<String, InitialMember>,
+    /// The members for which another server is prepared. This server is one of them.
     offered: Option<InitialMembers>,
-    bound: Option<InitialMembers>,
-    /// The other servers that are bound to the same members.
-    bound_too: BTreeSet<String>,
+    prepared: Option<InitialMembers>,
+    /// The other servers that are prepared for the same members.
+    prepared_too: BTreeSet<String>,
     /// The servers that cannot create this cluster according to their latest answer.
-    against: BTreeSet<String>,
+    conflicting: BTreeSet<String>,
     /// The server because of which this one has given up, and the reason.
     given_up_on: Option<(String, Conflict)>,
     /// The other servers that have given up or are joining, according to their latest answer.
@@ -80,15 +81,15 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`. `bound`
-    /// contains the members to which this server was bound before its restart.
+    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`. `prepared`
+    /// contains the members for which this server was prepared before its restart.
     pub(super) fn new(
         own: InitialMember,
         addresses: BTreeSet<String>,
-        bound: Option<InitialMembers>,
+        prepared: Option<InitialMembers>,
     ) -> Result<Self, ServerError> {
         let is_same = |members: &InitialMembers| members.addresses().eq(&addresses);
-        if let Some(members) = bound.as_ref().filter(|members| !is_same(members)) {
+        if let Some(members) = prepared.as_ref().filter(|members| !is_same(members)) {
             return Err(ServerError::Refused(format!(
                 "this server has already begun to create a cluster of {}: start it with that list. If it has another address \
                  now, and the cluster exists, empty its directory and start it with `join`; if the cluster does not exist \
@@ -96,16 +97,16 @@ impl Bootstrap {
                 list(members.addresses())
             )));
         }
-        let willing = BTreeMap::from([(own.address.clone(), own.clone())]);
-        Ok(Self { own, addresses, willing, bound, ..Self::default() })
+        let proposed = BTreeMap::from([(own.address.clone(), own.clone())]);
+        Ok(Self { own, addresses, proposed, prepared, ..Self::default() })
     }
 
     /// Returns the state that this server tells the others.
     pub(super) fn state(&self) -> BootstrapState {
         let has_given_up = self.has_given_up();
-        match &self.bound {
-            Some(members) => BootstrapState::Bound { members: members.clone(), has_given_up },
-            None => BootstrapState::Willing {
+        match &self.prepared {
+            Some(members) => BootstrapState::Prepared { members: members.clone(), has_given_up },
+            None => BootstrapState::Proposed {
                 member: self.own.clone(),
                 addresses: self.addresses.clone(),
                 has_given_up,
@@ -117,18 +118,18 @@ impl Bootstrap {
         self.given_up_on.is_some()
     }
 
-    /// Returns the id of the cluster to which this server is bound.
-    pub(super) fn bound_cluster(&self) -> Option<u64> {
-        self.bound.as_ref().map(InitialMembers::cluster)
+    /// Returns the id of the cluster for which this server is prepared.
+    pub(super) fn prepared_cluster(&self) -> Option<u64> {
+        self.prepared.as_ref().map(InitialMembers::cluster)
     }
 
     /// Returns the servers that must be asked, because this server does not know enough about them. If one server
     /// cannot create this cluster, all others are asked repeatedly, because they may already have created it.
     pub(super) fn pending(&self) -> impl Iterator<Item = &String> {
-        let is_known = |address: &&String| match self.bound {
-            _ if !self.against.is_empty() || self.has_given_up() => false,
-            Some(_) => self.bound_too.contains(*address),
-            None => self.willing.contains_key(*address),
+        let is_known = |address: &&String| match self.prepared {
+            _ if !self.conflicting.is_empty() || self.has_given_up() => false,
+            Some(_) => self.prepared_too.contains(*address),
+            None => self.proposed.contains_key(*address),
         };
         self.others().filter(move |address| !is_known(address))
     }
@@ -138,8 +139,8 @@ impl Bootstrap {
     /// # Errors
     /// [`ServerError`] if these servers cannot create a cluster together.
     pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), ServerError> {
-        if let BootstrapState::Willing { has_given_up: true, .. }
-        | BootstrapState::Bound { has_given_up: true, .. }
+        if let BootstrapState::Proposed { has_given_up: true, .. }
+        | BootstrapState::Prepared { has_given_up: true, .. }
         | BootstrapState::Joining = state
         {
             self.given_up_too.insert(address.to_owned());
@@ -147,29 +148,29 @@ impl Bootstrap {
             self.given_up_too.remove(address);
         }
         match state {
-            BootstrapState::Willing { member, addresses, .. } => {
-                self.receive_willing(address, member, &addresses)
+            BootstrapState::Proposed { member, addresses, .. } => {
+                self.on_proposed(address, member, &addresses)
             }
-            BootstrapState::Bound { members, .. } => {
-                if !self.receive_bound(address, members) {
-                    self.oppose(address, Conflict::Emptied);
+            BootstrapState::Prepared { members, .. } => {
+                if !self.on_prepared(address, members) {
+                    self.record_conflict(address, Conflict::Emptied);
                 }
                 Ok(())
             }
             BootstrapState::Created(members) => {
-                let is_ours = self.receive_bound(address, members);
+                let is_ours = self.on_prepared(address, members);
                 self.is_created |= is_ours;
                 self.foreign = (!is_ours).then(|| address.to_owned()).or(self.foreign.take());
                 Ok(())
             }
             BootstrapState::Joining => {
-                self.oppose(address, Conflict::Joins);
+                self.record_conflict(address, Conflict::Joins);
                 Ok(())
             }
         }
     }
 
-    fn receive_willing(
+    fn on_proposed(
         &mut self,
         address: &str,
         member: InitialMember,
@@ -187,34 +188,34 @@ impl Bootstrap {
                 member.address
             )));
         }
-        let bound_store = self.bound.as_ref().and_then(|members| members.at(address));
-        if bound_store.is_some_and(|bound| bound.store != member.store) {
-            self.oppose(address, Conflict::Emptied);
+        let expected = self.prepared.as_ref().and_then(|members| members.at(address));
+        if expected.is_some_and(|prepared| prepared.dir_id != member.dir_id) {
+            self.record_conflict(address, Conflict::Emptied);
             return Ok(());
         }
-        self.against.remove(address);
-        self.willing.insert(address.to_owned(), member);
+        self.conflicting.remove(address);
+        self.proposed.insert(address.to_owned(), member);
         Ok(())
     }
 
     /// Notes that the server at `address` cannot create this cluster. A later answer can change this.
-    fn oppose(&mut self, address: &str, conflict: Conflict) {
-        self.willing.remove(address);
-        self.against.insert(address.to_owned());
-        if !self.bound_too.contains(address) {
+    fn record_conflict(&mut self, address: &str, conflict: Conflict) {
+        self.proposed.remove(address);
+        self.conflicting.insert(address.to_owned());
+        if !self.prepared_too.contains(address) {
             self.given_up_on.get_or_insert_with(|| (address.to_owned(), conflict));
         }
     }
 
-    /// Processes the answer of a server that is bound to `members`. Returns `false` if this server is not one of them, or
-    /// is bound to others.
-    fn receive_bound(&mut self, address: &str, members: InitialMembers) -> bool {
-        let is_free = self.bound.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
-        if members.node_of(self.own.store).is_none() || !is_free {
+    /// Processes the answer of a server that is prepared for `members`. Returns `false` if this server is not one of them, or
+    /// is prepared for others.
+    fn on_prepared(&mut self, address: &str, members: InitialMembers) -> bool {
+        let is_free = self.prepared.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
+        if members.node_of(self.own.dir_id).is_none() || !is_free {
             return false;
         }
-        self.against.remove(address);
-        self.bound_too.insert(address.to_owned());
+        self.conflicting.remove(address);
+        self.prepared_too.insert(address.to_owned());
         self.offered = Some(members);
         true
     }
@@ -247,23 +248,23 @@ impl Bootstrap {
         if let Some(address) = &self.foreign {
             return Step::Join(address.clone());
         }
-        let are_all_bound = self.others().all(|other| self.bound_too.contains(other));
-        match (&self.bound, &self.offered) {
-            (Some(members), _) if self.is_created || (are_all_bound && !self.has_given_up()) => {
+        let are_all_prepared = self.others().all(|other| self.prepared_too.contains(other));
+        match (&self.prepared, &self.offered) {
+            (Some(members), _) if self.is_created || (are_all_prepared && !self.has_given_up()) => {
                 Step::Begin(members.clone())
             }
             (Some(_), _) => Step::Ask,
-            (None, Some(members)) => Step::Bind(members.clone()),
-            (None, None) if self.willing.len() == self.addresses.len() => {
-                InitialMembers::new(self.willing.values().cloned()).map_or(Step::Ask, Step::Bind)
+            (None, Some(members)) => Step::Prepare(members.clone()),
+            (None, None) if self.proposed.len() == self.addresses.len() => {
+                InitialMembers::new(self.proposed.values().cloned()).map_or(Step::Ask, Step::Prepare)
             }
             (None, None) => Step::Ask,
         }
     }
 
-    /// Notes that the `members` from [`Step::Bind`] are stored on disk.
-    pub(super) fn bind(&mut self, members: InitialMembers) {
-        self.bound = Some(members);
+    /// Notes that the `members` from [`Step::Prepare`] are stored on disk.
+    pub(super) fn prepare(&mut self, members: InitialMembers) {
+        self.prepared = Some(members);
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::{Conditions, Kind, raise},
-    metadata::{Admission, InitialMember, NewMember},
+    metadata::{InitialMember, MemberInfo, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
     task::block_on,
     transport::tcp::TcpTransport,
@@ -80,7 +80,7 @@ pub(crate) struct Join<'a> {
 struct Wait {
     since: Instant,
     pauses: Backoff,
-    /// The server has no registry yet.
+    /// Reports the wait. The conditions of the running server do not exist yet.
     conditions: Conditions,
 }
 
@@ -91,29 +91,29 @@ impl Drop for Join<'_> {
 }
 
 impl Join<'_> {
-    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it first `listens_for`
+    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it first waits `listen_time` for
     /// connections from the nodes of an existing cluster.
     pub(crate) fn bootstrap(
         &mut self,
         addresses: &BTreeSet<String>,
-        listens_for: Duration,
-    ) -> Result<Admission, ServerError> {
+        listen_time: Duration,
+    ) -> Result<MemberInfo, ServerError> {
         let identity = self.directory.identity().clone();
-        let bound = match identity.stage {
-            Stage::Bound(members) => Some(members),
+        let prepared = match identity.stage {
+            Stage::Prepared(members) => Some(members),
             Stage::New | Stage::Member { .. } | Stage::Removed => None,
         };
         let own = InitialMember {
             address: self.own.address.clone(),
-            store: identity.store,
+            dir_id: identity.dir_id,
             created_ms: identity.created_ms,
         };
-        let mut bootstrap = Bootstrap::new(own, addresses.clone(), bound)?;
+        let mut bootstrap = Bootstrap::new(own, addresses.clone(), prepared)?;
         let mut wait = self.begin_wait();
         loop {
             self.service.lock().state = Some(bootstrap.state());
             match bootstrap.step() {
-                Step::Begin(members) => return Ok(Admission::of_initial_member(members, identity.store)),
+                Step::Begin(members) => return Ok(MemberInfo::of_initial_member(members, identity.dir_id)),
                 Step::Join(_) if self.own.takes_over => {
                     return self.join(&bootstrap.others().cloned().collect::<Vec<_>>());
                 }
@@ -123,12 +123,12 @@ impl Join<'_> {
                          it was a member, and its data are lost, add `take_over`, so that it replaces its old self under a new id"
                     )));
                 }
-                Step::Bind(members) if addresses.len() == 1 || wait.since.elapsed() >= listens_for => {
-                    self.directory.set_stage(Stage::Bound(members.clone()))?;
-                    bootstrap.bind(members);
+                Step::Prepare(members) if addresses.len() == 1 || wait.since.elapsed() >= listen_time => {
+                    self.directory.set_stage(Stage::Prepared(members.clone()))?;
+                    bootstrap.prepare(members);
                     wait.pauses.reset();
                 }
-                Step::Bind(_) => thread::sleep(PAUSE.0),
+                Step::Prepare(_) => thread::sleep(PAUSE.0),
                 Step::Ask => {
                     // This server fails only after it has told the others that it has given up, so that they fail too.
                     let had_given_up = bootstrap.has_given_up();
@@ -178,7 +178,7 @@ impl Join<'_> {
         let claimed_by = self.port.and_then(TcpTransport::claimed_by);
         match claimed_by.filter(|_| !matches!(bootstrap.step(), Step::Join(_))) {
             // If it is the cluster that is being created, its other servers have already started.
-            Some(cluster) if bootstrap.bound_cluster() != Some(cluster) => {
+            Some(cluster) if bootstrap.prepared_cluster() != Some(cluster) => {
                 Err(ServerError::Refused(format!(
                     "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this server is \
                  new: it seems that its data are lost. Start it with `join` and `take_over`. If you want to give up that \
@@ -190,7 +190,7 @@ impl Join<'_> {
     }
 
     /// Joins the cluster to which the servers at `members` belong.
-    pub(crate) fn join(&mut self, members: &[String]) -> Result<Admission, ServerError> {
+    pub(crate) fn join(&mut self, members: &[String]) -> Result<MemberInfo, ServerError> {
         self.service.lock().state = Some(BootstrapState::Joining);
         let mut wait = self.begin_wait();
         let what = format!(
@@ -200,8 +200,8 @@ impl Join<'_> {
         );
         loop {
             for address in members {
-                if let Some(admission) = self.ask_to_join(address)? {
-                    return Ok(admission);
+                if let Some(info) = self.ask_to_join(address)? {
+                    return Ok(info);
                 }
             }
             self.pause(&mut wait, &what)?;
@@ -209,7 +209,7 @@ impl Join<'_> {
     }
 
     /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
-    fn ask_to_join(&mut self, address: &str) -> Result<Option<Admission>, ServerError> {
+    fn ask_to_join(&mut self, address: &str) -> Result<Option<MemberInfo>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
         let versions = self.call(address, &PeerRequest::Versions(vec![GroupId::MAIN]).into())?;
         let Some(Ok(versions)) = versions.map(value_in::<Vec<VersionSupport>>) else { return Ok(None) };
@@ -250,7 +250,7 @@ impl Join<'_> {
     fn call(&mut self, address: &str, request: &Request) -> Result<Option<Response>, ServerError> {
         match block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT)) {
             Ok(response) => Ok(Some(response)),
-            Err(RpcError::Unreachable(error)) if error.will_last() => {
+            Err(RpcError::Unreachable(error)) if error.is_permanent() => {
                 Err(ServerError::Refused(format!("cannot communicate with {address}: {error}")))
             }
             Err(error) => {

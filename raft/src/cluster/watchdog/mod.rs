@@ -17,18 +17,18 @@ use std::{
 };
 
 use self::progress::{CheckTime, LagTimer, StallTimer};
-use super::{Cluster, Workers, verification};
+use super::{ClusterAgent, Workers, verification};
 use crate::{
     consensus::{NodeId, StateRole, StorageError, Term},
     data_dir::DataDir,
     env::{File, FileSystem, Instant, OpenMode},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind, event},
-    log::internals::Room,
+    log::internals::DiskUsage,
     metadata::MemberState,
     node::{NodeStatus, internals::Call},
     replica::{GroupConfig, Replica},
-    util::resource_errors::is_shortage,
+    util::resource_errors::is_exhausted,
 };
 
 /// The time between two checks.
@@ -64,18 +64,18 @@ pub(super) struct Watchdog {
 
 /// The servers that cannot do their part, as far as this one knows.
 #[derive(Default)]
-pub(super) struct Impaired {
+pub(super) struct UnhealthyServers {
     /// Whether this server can do it in no group.
-    pub(super) is_server_impaired: bool,
+    pub(super) is_server_unhealthy: bool,
     pub(super) in_groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
 /// One check.
 struct Check<'a> {
-    cluster: &'a Cluster,
+    cluster: &'a ClusterAgent,
     time: CheckTime,
     found: Vec<(Conditions, Kind, String)>,
-    impaired: Impaired,
+    unhealthy: UnhealthyServers,
     /// For each server, the groups that this one leads and in which the other is behind.
     behind: BTreeMap<NodeId, Vec<GroupId>>,
 }
@@ -102,7 +102,7 @@ impl Watchdog {
     }
 }
 
-impl Cluster {
+impl ClusterAgent {
     /// Starts the threads of the watchdog.
     pub(crate) fn start_watchdog(
         self: &Arc<Self>,
@@ -120,10 +120,10 @@ impl Cluster {
     }
 
     /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
-    pub(super) fn check_progress(&self) -> Impaired {
+    pub(super) fn check_progress(&self) -> UnhealthyServers {
         let watchdog = &mut *self.watchdog.lock();
         let (time, found, behind) = (watchdog.advance(), Vec::new(), BTreeMap::new());
-        let mut check = Check { cluster: self, time, found, impaired: Impaired::default(), behind };
+        let mut check = Check { cluster: self, time, found, unhealthy: UnhealthyServers::default(), behind };
         check.disk(&mut watchdog.disk);
         check.replicas(&mut watchdog.replicas);
         check.leader_link(&mut watchdog.leader_link);
@@ -137,7 +137,7 @@ impl Cluster {
             transport.check_credentials();
         }
         self.context.conditions.replace(KINDS, &check.found);
-        check.impaired
+        check.unhealthy
     }
 }
 
@@ -147,8 +147,8 @@ impl Check<'_> {
         self.found.push((self.cluster.context.conditions.of_group(group), kind, message));
     }
 
-    fn impair(&mut self, group: GroupId, server: NodeId) {
-        self.impaired.in_groups.entry(group).or_default().insert(server);
+    fn mark_unhealthy(&mut self, group: GroupId, server: NodeId) {
+        self.unhealthy.in_groups.entry(group).or_default().insert(server);
     }
 
     fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
@@ -164,7 +164,7 @@ impl Check<'_> {
             let Some(replica) = slot.replica().or_else(last) else { continue };
             running.push(slot.group);
             if !self.replica(&slot.name, &replica, monitors.entry(slot.group).or_default()) {
-                self.impair(slot.group, own);
+                self.mark_unhealthy(slot.group, own);
             }
         }
         monitors.retain(|group, _| running.binary_search(group).is_ok());
@@ -175,7 +175,7 @@ impl Check<'_> {
             missing.map(|(group, placement)| (group, placement.name.clone())).collect()
         };
         for (group, name) in missing {
-            self.impair(group, own);
+            self.mark_unhealthy(group, own);
             if cluster.slot(group).is_some() {
                 self.add(&name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
             } else {
@@ -201,7 +201,7 @@ impl Check<'_> {
         };
         let leader = self.cluster.main_status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
-            self.impair(GroupId::MAIN, context.server);
+            self.mark_unhealthy(GroupId::MAIN, context.server);
             let message = format!(
                 "this server hears its leader {leader}, but cannot send to it, so it falls behind and cannot pass on requests: check \
                  the network and the firewall between them"
@@ -233,7 +233,7 @@ impl Check<'_> {
         let metadata = context.metadata.read();
         let mut leaving = metadata.members.in_state(MemberState::Leaving).filter(|_| leads);
         if let Some((server, reason)) =
-            leaving.find_map(|server| Some((server, metadata.groups.why_needed(server)?)))
+            leaving.find_map(|server| Some((server, metadata.groups.removal_blocker(server)?)))
         {
             let message = format!("the cluster cannot remove {server} yet: {reason}");
             self.found.push((context.conditions.clone(), Kind::RemovalDelayed, message));
@@ -302,7 +302,7 @@ impl Check<'_> {
     ) -> bool {
         let (kind, message) = match (&status.stopped, stall, &status.failure) {
             (Some(reason), ..) => {
-                self.impaired.is_server_impaired |= [MAIN_NAME, METADATA_NAME].contains(&name);
+                self.unhealthy.is_server_unhealthy |= [MAIN_NAME, METADATA_NAME].contains(&name);
                 (Kind::Stopped, format!("this node cannot continue, and has {reason}"))
             }
             // A large snapshot takes this long, and a restart would only begin it again.
@@ -338,7 +338,7 @@ impl Check<'_> {
         // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
-            && self.cluster.context.metadata.is_current();
+            && self.cluster.context.metadata.has_synced();
         let is_late = monitor.applied.observe(applied, status.core.hard_state.commit.0, self.time);
         if has_started && !is_late {
             return true;
@@ -378,7 +378,7 @@ impl Check<'_> {
                 self.behind.entry(server_of(*node)).or_default().push(group);
             }
             if is_late || is_silent {
-                self.impair(group, server_of(*node));
+                self.mark_unhealthy(group, server_of(*node));
                 all_keep_up = false;
             }
         }
@@ -399,7 +399,7 @@ pub(super) struct DiskStatus {
     running: Option<u64>,
     /// The error of the last probe.
     error: Option<String>,
-    pub(super) room: Room,
+    pub(super) usage: DiskUsage,
 }
 
 /// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
@@ -415,7 +415,7 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    fn new(cluster: &Cluster, directory: &DataDir) -> Self {
+    fn new(cluster: &ClusterAgent, directory: &DataDir) -> Self {
         measure(cluster);
         let (files, identity) = (directory.shared_files(), directory.join("identity"));
         let directories = ["", "log", "arriving", "states"].map(|name| directory.join(name));
@@ -423,7 +423,7 @@ impl DiskProbe {
     }
 
     /// Makes one probe. Returns the pause before the next one.
-    fn run(&mut self, cluster: &Cluster) -> Duration {
+    fn run(&mut self, cluster: &ClusterAgent) -> Duration {
         self.count += 1;
         cluster.disk.lock().running = Some(self.count);
         let error = match self.check_log(cluster) {
@@ -445,7 +445,7 @@ impl DiskProbe {
     }
 
     /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
-    fn check_log(&self, cluster: &Cluster) -> Result<(), StorageError> {
+    fn check_log(&self, cluster: &ClusterAgent) -> Result<(), StorageError> {
         let Some(log) = cluster.context.log() else { return Ok(()) };
         log.check()?;
         match self.files.open(&self.identity, OpenMode::Read) {
@@ -467,15 +467,15 @@ impl DiskProbe {
         let Some(file) = &self.scratch else { return Ok(()) };
         match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
             // The log has reserved its room, and says itself when that is used up.
-            Err(error) if is_shortage(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
             written => written,
         }
     }
 }
 
-fn measure(cluster: &Cluster) {
-    if let Some(room) = cluster.context.log().and_then(|log| log.room()) {
-        cluster.disk.lock().room = room;
+fn measure(cluster: &ClusterAgent) {
+    if let Some(usage) = cluster.context.log().and_then(|log| log.disk_usage()) {
+        cluster.disk.lock().usage = usage;
     }
 }
 
@@ -490,7 +490,7 @@ impl Check<'_> {
         });
         let failed = error.map(|error| format!("this server cannot store its data: {error}"));
         for (kind, message) in [(Kind::DiskStalled, stalled), (Kind::DiskFailed, failed)] {
-            self.impaired.is_server_impaired |= message.is_some();
+            self.unhealthy.is_server_unhealthy |= message.is_some();
             self.found
                 .extend(message.map(|message| (self.cluster.context.conditions.clone(), kind, message)));
         }

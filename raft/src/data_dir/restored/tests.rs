@@ -34,9 +34,9 @@ fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
     let ids = [EntryId::new(3, 41), EntryId::new(5, 42)];
     let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
     successor.add_entries(GROUP, &entries, &BTreeSet::new()).unwrap();
-    let admission = successor.finish().unwrap();
-    assert_eq!(admission.node(), NodeId(4), "the predecessor had three servers");
-    assert_ne!(admission.initial_members.cluster(), 7);
+    let info = successor.finish().unwrap();
+    assert_eq!(info.node(), NodeId(4), "the predecessor had three servers");
+    assert_ne!(info.initial_members.cluster(), 7);
 
     let log = DiskLog::open(path.join("log"), DiskOptions::default(), logging::discard()).unwrap();
     let only = Membership::of_voters([NodeId(4)]);

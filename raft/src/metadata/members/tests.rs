@@ -5,14 +5,14 @@ use super::*;
 fn table() -> MemberTable {
     let initial_member = |number: u64| InitialMember {
         address: format!("s{number}:1"),
-        store: number,
+        dir_id: number,
         created_ms: 50 + number,
     };
     MemberTable::new(&InitialMembers::new((1..=3).map(initial_member)).unwrap())
 }
 
-fn register(table: &mut MemberTable, address: &str, store: u64, takes_over: bool) -> MemberReply {
-    table.apply(MemberChange::Register(NewMember { takes_over, ..NewMember::new(address, store) }))
+fn register(table: &mut MemberTable, address: &str, dir_id: u64, takes_over: bool) -> MemberReply {
+    table.apply(MemberChange::Register(NewMember { takes_over, ..NewMember::new(address, dir_id) }))
 }
 
 fn demote(table: &mut MemberTable, node: u64) -> MemberReply {
@@ -20,8 +20,8 @@ fn demote(table: &mut MemberTable, node: u64) -> MemberReply {
     table.apply(MemberChange::Demote { node, generation, voters: table.voters(), down: BTreeSet::new() })
 }
 
-fn dismiss(table: &mut MemberTable, node: u64) -> MemberReply {
-    table.apply(MemberChange::Dismiss { node, voters: table.voters(), down: BTreeSet::new() })
+fn decommission(table: &mut MemberTable, node: u64) -> MemberReply {
+    table.apply(MemberChange::Decommission { node, voters: table.voters(), down: BTreeSet::new() })
 }
 
 fn in_state(table: &MemberTable, state: MemberState) -> Vec<u64> {
@@ -35,9 +35,9 @@ fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
         assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::Registered { node: 4 });
     }
     assert_eq!(in_state(&table, MemberState::Joining), [4]);
-    table.apply(MemberChange::Settle { node: 4, generation: 0 });
-    assert_eq!(in_state(&table, MemberState::Settled), [1, 2, 3, 4]);
-    table.apply(MemberChange::Forget(4));
+    table.apply(MemberChange::MarkConverged { node: 4, generation: 0 });
+    assert_eq!(in_state(&table, MemberState::Active), [1, 2, 3, 4]);
+    table.apply(MemberChange::Remove(4));
     assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::WasRemoved { node: 4 });
     assert_eq!(
         register(&mut table, "s4:1", 41, false),
@@ -65,9 +65,9 @@ fn a_late_command_neither_undoes_nor_completes_a_later_change_of_the_role() {
     table.apply(MemberChange::Promote { node: 3, generation: 1 });
     demote(&mut table, 3);
     table.apply(MemberChange::Promote { node: 3, generation: 1 });
-    table.apply(MemberChange::Settle { node: 3, generation: 1 });
+    table.apply(MemberChange::MarkConverged { node: 3, generation: 1 });
     assert_eq!(in_state(&table, MemberState::Changing), [3]);
-    table.apply(MemberChange::Settle { node: 3, generation: 3 });
+    table.apply(MemberChange::MarkConverged { node: 3, generation: 3 });
     assert_eq!(in_state(&table, MemberState::Changing), [0; 0]);
     demote(&mut table, 2);
     assert_eq!(demote(&mut table, 1), MemberReply::LastVoter);
@@ -85,7 +85,7 @@ fn an_emptied_server_takes_the_place_of_the_one_at_its_address_only_if_it_is_tol
     // The server's directory is emptied once more, before the server has become a member.
     assert_eq!(register(&mut table, "s3:1", 31, true), MemberReply::Registered { node: 5 });
     assert_eq!(in_state(&table, MemberState::Leaving), [3, 4]);
-    table.apply(MemberChange::Forget(3));
+    table.apply(MemberChange::Remove(3));
     assert_eq!(table.removed().collect::<Vec<_>>(), [NodeId(3)]);
 }
 
@@ -93,21 +93,21 @@ fn an_emptied_server_takes_the_place_of_the_one_at_its_address_only_if_it_is_tol
 fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() {
     let mut table = table();
     for _ in 0..2 {
-        assert_eq!(dismiss(&mut table, 2), MemberReply::Done);
+        assert_eq!(decommission(&mut table, 2), MemberReply::Done);
         assert_eq!(in_state(&table, MemberState::Leaving), [2]);
     }
     assert!(table.get(NodeId(2)).is_some(), "its vote may be needed to remove it");
-    table.apply(MemberChange::Settle { node: 2, generation: 0 });
+    table.apply(MemberChange::MarkConverged { node: 2, generation: 0 });
     assert_eq!(in_state(&table, MemberState::Leaving), [2], "a late command does not bring it back");
-    table.apply(MemberChange::Forget(2));
-    assert_eq!(dismiss(&mut table, 2), MemberReply::Done, "who asks again is told that it is done");
+    table.apply(MemberChange::Remove(2));
+    assert_eq!(decommission(&mut table, 2), MemberReply::Done, "who asks again is told that it is done");
 }
 
 #[test]
 fn a_removal_is_refused_if_the_voters_have_changed_since_it_was_checked() {
     let mut table = table();
-    let late = MemberChange::Dismiss { node: 2, voters: table.voters(), down: BTreeSet::new() };
-    assert_eq!(dismiss(&mut table, 1), MemberReply::Done);
+    let late = MemberChange::Decommission { node: 2, voters: table.voters(), down: BTreeSet::new() };
+    assert_eq!(decommission(&mut table, 1), MemberReply::Done);
     assert_eq!(table.apply(late), MemberReply::VotersChanged);
     assert_eq!(in_state(&table, MemberState::Leaving), [1]);
 }
@@ -115,11 +115,11 @@ fn a_removal_is_refused_if_the_voters_have_changed_since_it_was_checked() {
 #[test]
 fn the_last_member_cannot_leave() {
     let mut table = table();
-    assert_eq!(dismiss(&mut table, 9), MemberReply::NotListed);
-    dismiss(&mut table, 1);
-    dismiss(&mut table, 2);
+    assert_eq!(decommission(&mut table, 9), MemberReply::NotListed);
+    decommission(&mut table, 1);
+    decommission(&mut table, 2);
     register(&mut table, "s4:1", 40, false);
-    assert_eq!(dismiss(&mut table, 3), MemberReply::LastVoter);
+    assert_eq!(decommission(&mut table, 3), MemberReply::LastVoter);
     assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::AddressTaken { by: 3 });
 }
 
@@ -128,7 +128,7 @@ fn a_join_can_be_cancelled_only_until_it_is_complete() {
     let mut table = table();
     register(&mut table, "s4:1", 40, false);
     register(&mut table, "s5:1", 50, false);
-    table.apply(MemberChange::Settle { node: 4, generation: 0 });
+    table.apply(MemberChange::MarkConverged { node: 4, generation: 0 });
     table.apply(MemberChange::CancelJoin(4));
     table.apply(MemberChange::CancelJoin(5));
     assert_eq!(in_state(&table, MemberState::Leaving), [5]);

@@ -41,7 +41,7 @@ pub(crate) struct Placement {
     /// that had the same members: another leader may have changed the membership in between.
     pub(crate) generation: u64,
     /// Whether the group has its desired members.
-    pub(crate) is_settled: bool,
+    pub(crate) is_converged: bool,
     /// The indexes of the commands that an operator has skipped.
     pub(crate) skipped: BTreeSet<u64>,
     /// Counts the attempts to skip a command that have ended. The promises of replicas hold for one round.
@@ -52,7 +52,7 @@ impl Placement {
     /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement table chooses the
     /// servers later.
     pub(super) fn new(name: String, on: &[u64], epoch: u64) -> Self {
-        let mut placement = Self { name, epoch, version: 1, is_settled: true, ..Self::default() };
+        let mut placement = Self { name, epoch, version: 1, is_converged: true, ..Self::default() };
         on.iter().for_each(|server| placement.add_voter(*server));
         placement.replica_count =
             u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);
@@ -60,7 +60,7 @@ impl Placement {
     }
 
     /// Returns the placement of the main group, which has a voter on each server that may have one.
-    pub(super) fn everywhere(servers: &BTreeSet<u64>, epoch: u64) -> Self {
+    pub(super) fn of_main_group(servers: &BTreeSet<u64>, epoch: u64) -> Self {
         let mut placement = Self::new(MAIN_NAME.to_owned(), &Vec::from_iter(servers.iter().copied()), epoch);
         placement.replica_count = Some(u32::MAX);
         placement.begin();
@@ -71,12 +71,12 @@ impl Placement {
     pub(super) fn begin(&mut self) {
         self.initial_members.clone_from(&self.members);
         self.initial_learners.clone_from(&self.learners);
-        self.is_settled = true;
+        self.is_converged = true;
     }
 
     /// Continues the group in a restored cluster, with a single replica on this server. The server has a new id, so it
     /// never had a replica of the group.
-    pub(super) fn begin_again_on(&mut self, server: u64) {
+    pub(super) fn reset_to(&mut self, server: u64) {
         self.members = vec![replica_on(NodeId(server), 0)];
         self.learners.clear();
         self.demoted.clear();
@@ -178,7 +178,7 @@ impl Placement {
         self.learners.retain(|other| *other != node);
         self.demoted.retain(|other| *other != node);
         self.leaving.retain(|other| *other != node);
-        self.unsettle();
+        self.mark_converging();
         node
     }
 
@@ -187,7 +187,7 @@ impl Placement {
         let leaving: Vec<_> = self.members.extract_if(.., |node| leaves(server_of(*node).0)).collect();
         if !leaving.is_empty() {
             self.leaving.extend(leaving);
-            self.unsettle();
+            self.mark_converging();
         }
     }
 
@@ -201,7 +201,7 @@ impl Placement {
             } else {
                 self.record_departure(node);
             }
-            self.unsettle();
+            self.mark_converging();
         }
     }
 
@@ -210,8 +210,8 @@ impl Placement {
         *departed = departed.saturating_add(1);
     }
 
-    fn unsettle(&mut self) {
-        (self.generation, self.is_settled) = (self.generation + 1, false);
+    fn mark_converging(&mut self) {
+        (self.generation, self.is_converged) = (self.generation + 1, false);
     }
 
     pub(super) fn skip(&mut self, skip: &Skip) {
@@ -228,7 +228,7 @@ impl Placement {
 
     /// Records that the group has the desired members of this generation. If that is the latest one, the replicas in
     /// `leaving` are no longer needed.
-    pub(super) fn settle(&mut self, generation: u64) {
+    pub(super) fn mark_converged(&mut self, generation: u64) {
         if generation != self.generation {
             return;
         }
@@ -236,6 +236,6 @@ impl Placement {
             self.record_departure(node);
         }
         self.demoted.clear();
-        self.is_settled = true;
+        self.is_converged = true;
     }
 }

@@ -40,10 +40,10 @@ impl PlacementTable {
     }
 }
 
-/// Returns the servers of a group's desired members, and whether the group has settled.
+/// Returns the servers of a group's desired members, and whether the group has converged.
 fn members(table: &PlacementTable, group: u32) -> (Vec<u64>, bool) {
     let placement = table.group(GroupId(group)).unwrap();
-    (placement.members.iter().map(|node| server_of(*node).0).collect(), placement.is_settled)
+    (placement.members.iter().map(|node| server_of(*node).0).collect(), placement.is_converged)
 }
 
 fn adapt(
@@ -59,9 +59,9 @@ fn adapt(
 }
 
 /// Reports that the group has its desired members.
-fn settle(table: &mut PlacementTable, group: u32) {
+fn mark_converged(table: &mut PlacementTable, group: u32) {
     let generation = table.group(GroupId(group)).unwrap().generation;
-    let change = GroupChange::Settle { group: GroupId(group), generation };
+    let change = GroupChange::MarkConverged { group: GroupId(group), generation };
     assert_eq!(table.run(change, &voters([])).0, GroupReply::Done);
 }
 
@@ -116,12 +116,12 @@ fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_a
 
     // The desired members were the same two changes ago, but a report from that time does not complete the change.
     let generation = table.group(GroupId(2)).unwrap().generation - 4;
-    let outdated = GroupChange::Settle { group: GroupId(2), generation };
+    let outdated = GroupChange::MarkConverged { group: GroupId(2), generation };
     table.run(outdated, &all);
-    assert_eq!(table.unsettled().count(), 1);
-    settle(&mut table, 2);
+    assert_eq!(table.converging().count(), 1);
+    mark_converged(&mut table, 2);
     let placement = table.group(GroupId(2)).unwrap().clone();
-    assert_eq!((placement.replica_on(NodeId(3)), table.unsettled().count()), (None, 0));
+    assert_eq!((placement.replica_on(NodeId(3)), table.converging().count()), (None, 0));
     assert_eq!(placement.initial_members(), Membership::of_voters([1, 2, 3].map(NodeId)));
 
     table.run(replace(4, 3), &all);
@@ -138,15 +138,15 @@ fn groups_follow_the_servers() {
     assert_eq!(adapt(&mut table, 1..=3, []), [GroupId(2)]);
     assert_eq!(members(&table, 2), (vec![1, 2, 3], false));
     assert_eq!(members(&table, 3), (vec![1], true), "the application has said where it is to be");
-    settle(&mut table, 2);
+    mark_converged(&mut table, 2);
 
     // Server 1 leaves. The second group has its only replica there, so it gets one on another server.
     assert_eq!(adapt(&mut table, 2..=3, []), [GroupId(2), GroupId(3)]);
     assert_eq!((members(&table, 2).0, members(&table, 3).0), (vec![2, 3], vec![2]));
-    assert!(table.why_needed(NodeId(1)).is_some(), "the groups may still need its replicas");
-    settle(&mut table, 2);
-    settle(&mut table, 3);
-    assert_eq!(table.why_needed(NodeId(1)), None);
+    assert!(table.removal_blocker(NodeId(1)).is_some(), "the groups may still need its replicas");
+    mark_converged(&mut table, 2);
+    mark_converged(&mut table, 3);
+    assert_eq!(table.removal_blocker(NodeId(1)), None);
 
     // Another server replaces it.
     assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(2)]);
@@ -190,7 +190,7 @@ fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
     // Server 1 is removed while it still has the only voter.
     table.adapt(&voters([2]), &none);
     assert!(table.has_replicas_on(NodeId(1)));
-    settle(&mut table, 2);
+    mark_converged(&mut table, 2);
     assert!(!table.has_replicas_on(NodeId(1)));
 }
 
@@ -216,10 +216,10 @@ fn a_skip_counts_only_in_its_round_and_generation_and_not_in_a_restored_cluster(
         assert_eq!(run(change), (2, [7].into(), Some(NodeId(3))));
     }
     assert!(!table.has_replicas_on(NodeId(3)));
-    table.supersede(&Supersede {
+    table.force_new_cluster(&ForceNewCluster {
         predecessor: 7,
         node: 5,
-        store: 5,
+        dir_id: 5,
         clock_ms: 0,
         groups: vec![(group, group)],
     });
@@ -249,11 +249,15 @@ fn the_main_group_has_a_replica_on_every_server() {
     };
     let cluster = &mut example(3, "orders").1;
     assert_eq!(change(cluster, MemberChange::Register(NewMember::new("4:1", 4))), (vec![1, 2, 3], vec![4]));
-    assert_eq!(change(cluster, MemberChange::Settle { node: 4, generation: 0 }), (vec![1, 2, 3, 4], vec![]));
+    assert_eq!(
+        change(cluster, MemberChange::MarkConverged { node: 4, generation: 0 }),
+        (vec![1, 2, 3, 4], vec![])
+    );
     let demote = MemberChange::Demote { node: 1, generation: 0, voters: servers(1..=4), down: servers([]) };
     assert_eq!(change(cluster, demote), (vec![2, 3, 4], vec![1]));
-    let dismiss = MemberChange::Dismiss { node: 2, voters: cluster.members.voters(), down: servers([]) };
-    assert_eq!(change(cluster, dismiss), (vec![3, 4], vec![1]));
+    let decommission =
+        MemberChange::Decommission { node: 2, voters: cluster.members.voters(), down: servers([]) };
+    assert_eq!(change(cluster, decommission), (vec![3, 4], vec![1]));
     cluster.apply(MetadataCommand::Groups(GroupChange::Remove(GroupId::MAIN)));
     assert_eq!(cluster.groups.groups[&GroupId::MAIN].leaving, [NodeId(2)]);
 }
@@ -281,7 +285,7 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
                     }
                     adapt(&mut table, all.clone(), Some(new).filter(|new| !all.contains(new)));
                 }
-                _ if table.group(group).is_some() => settle(&mut table, group.0),
+                _ if table.group(group).is_some() => mark_converged(&mut table, group.0),
                 _ => {}
             }
             for (group, placement) in before.groups() {
@@ -300,7 +304,7 @@ fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twic
                     placement.replicas().all(|node| !gone.contains(&(group, node))),
                     "seed {seed}: {placement:?}"
                 );
-                assert!(placement.is_settled || table.unsettled().any(|(other, _)| other == group));
+                assert!(placement.is_converged || table.converging().any(|(other, _)| other == group));
             }
             let restored: PlacementTable = codec::decode(&codec::encode(&table)).unwrap();
             assert_eq!(restored, table, "seed {seed}");

@@ -126,7 +126,7 @@ fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
     assert!(own.repair(&others([&leader, &short(3)])).is_some(), "n2 may have it in its memory");
     assert_eq!(
         own.repairer.round(&own.log, &[MAIN], &others([&short(2), &short(3)])),
-        [(MAIN, Progress::Underway)]
+        [(MAIN, RepairState::Underway)]
     );
     assert_eq!(own.held(), "1@1 !2@1 3@1", "one round is no proof");
     assert_eq!(own.repair(&others([&short(2), &short(3)])), None);

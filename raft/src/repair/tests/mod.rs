@@ -8,7 +8,7 @@ use std::{cell::Cell, collections::BTreeMap, ffi::OsString, fs, io, path::Path, 
 
 use tempfile::TempDir;
 
-use super::{Peers, Progress, Repairer, Summaries};
+use super::{Peers, RepairState, Repairer, Summaries};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _,
@@ -156,10 +156,10 @@ impl Server {
     fn repair(&mut self, others: &Others<'_>) -> Option<String> {
         loop {
             match self.repairer.round(&self.log, &[MAIN], others).remove(0).1 {
-                Progress::Repaired => return None,
-                Progress::Underway => {}
-                Progress::Waiting(reason) => return Some(reason),
-                Progress::NeedsSnapshot { index, .. } => return Some(format!("a snapshot with {index}")),
+                RepairState::Repaired => return None,
+                RepairState::Underway => {}
+                RepairState::Waiting(reason) => return Some(reason),
+                RepairState::NeedsSnapshot { index, .. } => return Some(format!("a snapshot with {index}")),
             }
         }
     }

@@ -45,7 +45,7 @@ pub(super) fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
 pub(super) fn check_heals(mut own: Server, intact: &Server, peer: &Server, place: &str) {
     assert_eq!(structure(&own), structure(intact), "{place}");
     let progress = own.repairer.round(&own.log, &[MAIN, OTHER], &others([peer]));
-    assert_eq!(progress, [(MAIN, Progress::Repaired), (OTHER, Progress::Repaired)], "{place}");
+    assert_eq!(progress, [(MAIN, RepairState::Repaired), (OTHER, RepairState::Repaired)], "{place}");
     append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(136, 9)], 130);
     let report = crate::log::inspect(own.directory.path()).unwrap();
     assert!(!report.is_damaged(), "{place}: {:?}", report.damage);

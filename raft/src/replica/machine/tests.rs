@@ -13,7 +13,7 @@ use crate::{
     logging,
     replica::Failures,
     server::format_tests,
-    typed::{State, States},
+    typed::{State, StateDirs},
 };
 
 /// What the replicas of one server share.
@@ -39,7 +39,7 @@ impl Host {
         let mut machine = ReplicaMachine::new(GroupState {
             group,
             user: state
-                .open_in(States::new(file_system(), self.states()).place(group, NodeId(node)))
+                .open_in(StateDirs::new(file_system(), self.states()).dir(group, NodeId(node)))
                 .unwrap(),
             state_type: StateType::of::<S>(),
             system: SystemState::new(53, 1),

@@ -16,7 +16,7 @@ fn commands() -> [(&'static str, SessionCommand); 5] {
         ("open", SessionCommand::Open { nonce: SESSION.nonce, options }),
         ("apply", apply(SESSION, 2, 1, "x")),
         ("close", SessionCommand::Close(SESSION)),
-        ("pass time", SessionCommand::PassTime),
+        ("pass time", SessionCommand::AdvanceTime),
     ]
 }
 

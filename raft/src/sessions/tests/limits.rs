@@ -138,6 +138,6 @@ fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
     assert!(steady.applied() == restarting.applied() && steady.applied() == updated.applied());
     assert!(updated.0.table.usage().evictions > steady.0.table.usage().evictions);
     steady.0.index = LogIndex(10_000_000);
-    assert_eq!(steady.apply(&SessionCommand::PassTime), SessionResponse::Done);
+    assert_eq!(steady.apply(&SessionCommand::AdvanceTime), SessionResponse::Done);
     assert_eq!(steady.0.table.usage().response_bytes, 0);
 }

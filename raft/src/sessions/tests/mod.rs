@@ -178,7 +178,7 @@ fn a_session_ends_when_the_logs_time_has_passed_it_by_and_not_before() {
     );
     replica.restart();
     assert_eq!(replica.at(1, 7_000).apply(&apply(busy, 2, 2, "busy")), applied(3));
-    assert_eq!(replica.at(1, 7_001).apply(&SessionCommand::PassTime), SessionResponse::Done);
+    assert_eq!(replica.at(1, 7_001).apply(&SessionCommand::AdvanceTime), SessionResponse::Done);
     assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), EXPIRED);
     assert_eq!(replica.times("quiet"), 1);
 }
@@ -189,7 +189,10 @@ fn the_times_of_successive_leaders_add_up() {
         let mut replica = Replica::default();
         let session = replica.at(1, 5_000).open(options());
         for (term, elapsed_ms) in [(1, 5_200), (2, 0), (2, 300), (5, 400)] {
-            assert_eq!(replica.at(term, elapsed_ms).apply(&SessionCommand::PassTime), SessionResponse::Done);
+            assert_eq!(
+                replica.at(term, elapsed_ms).apply(&SessionCommand::AdvanceTime),
+                SessionResponse::Done
+            );
             replica.restart();
         }
         assert_eq!(replica.at(6, last_ms).apply(&apply(session, 1, 1, "late")), expected);

@@ -74,7 +74,7 @@ impl Model {
                 self.open.remove(session);
                 SessionResponse::Closed
             }
-            SessionCommand::PassTime => SessionResponse::Done,
+            SessionCommand::AdvanceTime => SessionResponse::Done,
         };
         self.evict();
         response

@@ -47,7 +47,7 @@ impl Journal {
     }
 
     /// Returns whether the next commit begins a new generation, so that it needs the complete metadata.
-    pub(super) const fn begins_again(&self) -> bool {
+    pub(super) const fn is_full(&self) -> bool {
         self.room == 0
     }
 
@@ -58,7 +58,7 @@ impl Journal {
         metadata: &[u8],
     ) -> Result<Commit<D::Reply>, DatabaseError> {
         let mut next = *self;
-        if self.begins_again() {
+        if self.is_full() {
             (next.generation, next.length) = (self.generation.wrapping_add(1), 0);
         }
         let commit = state.commit(next.length, &[&next.generation.to_le_bytes(), metadata].concat())?;

@@ -14,7 +14,7 @@ use std::{
 
 use super::{DatabaseError, OnDisk, OnDiskStateMachine};
 use crate::{
-    consensus::SnapshotWriter,
+    consensus::WriteSnapshotFn,
     log::{FileSystem, OpenMode},
     node::internals::wait_for_descriptor,
 };
@@ -38,7 +38,7 @@ pub enum DatabaseSnapshot {
     /// much faster than inserting each row again, but all servers must be able to open the files of the others.
     Files(Vec<SnapshotFile>),
     /// A function that writes the state in any format, which [`OnDiskStateMachine::restore`] reads.
-    Stream(SnapshotWriter),
+    Stream(WriteSnapshotFn),
 }
 
 /// One of the [files](DatabaseSnapshot::Files) of a database, as it was when the snapshot was taken.

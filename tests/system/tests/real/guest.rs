@@ -54,7 +54,7 @@ fn a_server_waits_while_another_thread_takes_all_descriptors() {
                 count = applied;
                 false
             }
-            Err(CallError::NotAccepted(refusal)) => refusal.reason == RefusalReason::StorageFull,
+            Err(CallError::Refused(refusal)) => refusal.reason == RefusalReason::StorageFull,
             Err(_) => false,
         });
         let conditions = format!("{:?}", server.server_status().conditions);

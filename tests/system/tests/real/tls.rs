@@ -44,7 +44,8 @@ impl Authority {
 fn expect_refused(caller: &Endpoint, called: &Endpoint) {
     wait_until("the caller is refused", || caller.peer(2).failed_attempts > 1);
     assert_eq!(caller.peer(2).connections, 0);
-    let reasons = [ConnectionRefusal::Certificate, ConnectionRefusal::Broken, ConnectionRefusal::Protection];
+    let reasons =
+        [ConnectionRefusal::Certificate, ConnectionRefusal::Broken, ConnectionRefusal::SecurityMode];
     wait_until("the called counts it", || reasons.iter().any(|it| called.statistics().refused(*it) > 0));
     assert!(called.messages().is_empty());
 }
@@ -104,9 +105,9 @@ fn a_node_without_tls_says_that_its_peer_uses_it() {
     let authority = Authority::new();
     let (with, without) = (Endpoint::new(1, authority.options(1)), Endpoint::with_defaults(2));
     with.knows(2, &without);
-    wait_until("the called sees why", || without.statistics().refused(ConnectionRefusal::Protection) > 0);
+    wait_until("the called sees why", || without.statistics().refused(ConnectionRefusal::SecurityMode) > 0);
     without.knows(1, &with);
-    wait_until("the caller too", || without.peer(1).refused(ConnectionRefusal::Protection) > 0);
+    wait_until("the caller too", || without.peer(1).refused(ConnectionRefusal::SecurityMode) > 0);
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn caller_that_sends_garbage_gets_no_answer() {
     let request =
         b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n";
     assert!(until_closed(stranger(&endpoint, request)).is_empty());
-    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::Foreign) == 2);
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::WrongProtocol) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
@@ -44,7 +44,7 @@ fn caller_that_sends_nothing_or_half_a_hello_times_out() {
     let half = stranger(&endpoint, &Hello::GOOD.to_bytes()[..30]);
     assert!(until_closed(silent).is_empty());
     assert!(until_closed(half).is_empty());
-    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::Silent) == 2);
+    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
@@ -59,7 +59,7 @@ fn caller_that_sends_byte_by_byte_gets_no_more_time() {
         socket.write_all(&[**byte]).is_ok()
     });
     assert!(dripped.count() < hello.len() || until_closed(socket).is_empty());
-    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Silent) == 1);
+    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 1);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 

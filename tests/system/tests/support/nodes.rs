@@ -11,8 +11,8 @@ use bytes::Bytes;
 use quorate::{
     GroupId, NodeId,
     consensus::{
-        Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, SnapshotWriter, StateRole,
-        StorageError, StorageWriter,
+        Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, StateRole, StorageError, StorageWriter,
+        WriteSnapshotFn,
     },
     internals::env::{
         random_u64,
@@ -127,7 +127,7 @@ impl StateMachine for Journal {
         self.lines()
     }
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         let (lines, gate, is_endless) =
             (self.lines(), self.snapshot_gate.clone(), self.has_endless_snapshots);
         Box::new(move |output| {
@@ -370,7 +370,7 @@ impl Nodes {
     pub(crate) fn apply(&self, id: NodeId, command: &str) -> usize {
         match outcome(self.handle(id).propose(command.to_owned())) {
             Outcome::Applied(response) => response,
-            other @ (Outcome::NotAccepted(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
+            other @ (Outcome::Refused(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
         }
     }
 

@@ -149,18 +149,18 @@ impl Raft {
     /// Splits the proposals into messages of at most [`Config::max_message_bytes`](crate::Config), as appends are
     /// split. A larger proposal gets a message of its own.
     fn send_in_batches(&mut self, leader: NodeId, proposals: Vec<Proposal>) {
-        let (mut piece, mut bytes) = (Vec::new(), 0);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         for proposal in proposals {
             let size = proposal.size();
-            if !piece.is_empty() && bytes + size > self.config.max_message_bytes {
-                self.send(leader, Message::Propose { proposals: core::mem::take(&mut piece) });
+            if !batch.is_empty() && bytes + size > self.config.max_message_bytes {
+                self.send(leader, Message::Propose { proposals: core::mem::take(&mut batch) });
                 bytes = 0;
             }
             bytes += size;
-            piece.push(proposal);
+            batch.push(proposal);
         }
-        debug_assert!(!piece.is_empty(), "{leader} is sent a message without proposals");
-        self.send(leader, Message::Propose { proposals: piece });
+        debug_assert!(!batch.is_empty(), "{leader} is sent a message without proposals");
+        self.send(leader, Message::Propose { proposals: batch });
     }
 
     /// Handles proposals that a follower has forwarded to the leader of `term`.

@@ -209,7 +209,7 @@ impl Raft {
     pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
         // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
         // the leader's.
-        self.log.commit_to(index.min(self.matched_prefix.shown));
+        self.log.commit_to(index.min(self.matched_prefix.verified));
         if let Some(id) = ReadId::from_token(token).filter(|id| self.reads.take_asked(*id)) {
             self.reads.confirm(id, index, self.log.applying());
         }

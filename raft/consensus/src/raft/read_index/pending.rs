@@ -249,21 +249,21 @@ impl PendingReads {
         position.and_then(|position| self.asked.remove(position)).is_some()
     }
 
-    /// A read needs the entries up to `index`. Earlier `Ready`s have handed out those up to `handed_out`.
-    pub(crate) fn confirm(&mut self, id: ReadId, index: LogIndex, handed_out: LogIndex) {
+    /// A read needs the entries up to `index`. Earlier `Ready`s have handed out those up to `dispatched`.
+    pub(crate) fn confirm(&mut self, id: ReadId, index: LogIndex, dispatched: LogIndex) {
         let position = self.confirmed.partition_point(|(other, _)| *other <= index);
         self.confirmed.insert(position, (index, id));
-        self.release(handed_out);
+        self.release(dispatched);
     }
 
-    /// Ends the reads that need no entry after `handed_out`. Returns whether there were any.
+    /// Ends the reads that need no entry after `dispatched`. Returns whether there were any.
     #[inline]
-    pub(crate) fn release(&mut self, handed_out: LogIndex) -> bool {
+    pub(crate) fn release(&mut self, dispatched: LogIndex) -> bool {
         // This is called for every `Ready`, and usually no read waits.
         if self.confirmed.is_empty() {
             return false;
         }
-        let count = self.confirmed.partition_point(|(index, _)| *index <= handed_out);
+        let count = self.confirmed.partition_point(|(index, _)| *index <= dispatched);
         let released = self.confirmed.drain(..count);
         self.ended.extend(released.map(|(index, id)| Read { id, outcome: ReadOutcome::At(index) }));
         count > 0

@@ -8,10 +8,10 @@ use std::{
     },
 };
 
-use crate::consensus::SnapshotWriter;
+use crate::consensus::WriteSnapshotFn;
 
 /// Wraps `write`, so that its next write returns an error once `is_cancelled` is set.
-pub(super) fn cancellable(write: SnapshotWriter, is_cancelled: Arc<AtomicBool>) -> SnapshotWriter {
+pub(super) fn cancellable(write: WriteSnapshotFn, is_cancelled: Arc<AtomicBool>) -> WriteSnapshotFn {
     Box::new(move |output| write(&mut Cancellable { output, is_cancelled: &is_cancelled }))
 }
 
@@ -42,7 +42,7 @@ mod tests {
     fn what_is_called_off_ends_at_its_next_piece() {
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let own = Arc::clone(&is_cancelled);
-        let write: SnapshotWriter = Box::new(move |output| {
+        let write: WriteSnapshotFn = Box::new(move |output| {
             output.write_all(b"first")?;
             own.store(true, Ordering::Relaxed);
             output.write_all(b"second")

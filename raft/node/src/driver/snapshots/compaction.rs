@@ -34,7 +34,7 @@ pub(crate) struct Compaction {
     dispatched_bytes: u64,
     /// The indexes up to which the log may be compacted: the end of each snapshot that was begun, oldest first. There
     /// is always at least one.
-    cuts: VecDeque<CompactionPoint>,
+    points: VecDeque<CompactionPoint>,
     /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
     snapshot_index: LogIndex,
     is_in_progress: bool,
@@ -65,7 +65,7 @@ impl Compaction {
             rng: Pcg64::seed_from_u64(seed),
             due_after: 0,
             dispatched_bytes: 0,
-            cuts: VecDeque::from([CompactionPoint { index: applied, dispatched_bytes: 0 }]),
+            points: VecDeque::from([CompactionPoint { index: applied, dispatched_bytes: 0 }]),
             snapshot_index,
             is_in_progress: false,
             is_urgent: false,
@@ -99,16 +99,16 @@ impl Compaction {
         self.dispatched_bytes += bytes as u64;
     }
 
-    /// Returns the size of the entries since `cut`.
-    fn bytes_since(&self, cut: &CompactionPoint) -> u64 {
-        self.dispatched_bytes - cut.dispatched_bytes
+    /// Returns the size of the entries since `point`.
+    fn bytes_since(&self, point: &CompactionPoint) -> u64 {
+        self.dispatched_bytes - point.dispatched_bytes
     }
 
     /// Handles a snapshot from the leader, which replaces the log up to `last`.
     pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
         (self.snapshot_index, self.failures, self.retry_in) = (last, 0, None);
-        self.cuts.clear();
-        self.cuts.push_back(CompactionPoint { index: last, dispatched_bytes: self.dispatched_bytes });
+        self.points.clear();
+        self.points.push_back(CompactionPoint { index: last, dispatched_bytes: self.dispatched_bytes });
     }
 
     /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that the
@@ -119,16 +119,16 @@ impl Compaction {
 
     /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must begin it.
     pub(crate) fn take_due(&mut self, dispatched: LogIndex) -> bool {
-        let bytes = self.cuts.back().map_or(0, |cut| self.bytes_since(cut));
+        let bytes = self.points.back().map_or(0, |point| self.bytes_since(point));
         let has_grown = bytes > self.due_after || self.is_urgent;
         let is_due = !self.is_in_progress && has_grown && dispatched > self.snapshot_index;
         if is_due {
             (self.is_in_progress, self.is_urgent) = (true, false);
             debug_assert!(
-                self.cuts.back().is_none_or(|cut| cut.index <= dispatched),
-                "cuts are ordered by their indexes"
+                self.points.back().is_none_or(|point| point.index <= dispatched),
+                "compaction points are ordered by their indexes"
             );
-            self.cuts
+            self.points
                 .push_back(CompactionPoint { index: dispatched, dispatched_bytes: self.dispatched_bytes });
             self.draw_due_after(self.after_bytes);
         }
@@ -136,14 +136,14 @@ impl Compaction {
     }
 
     /// Makes the next snapshot due at once.
-    pub(crate) fn hurry(&mut self) {
+    pub(crate) fn force_snapshot(&mut self) {
         // The largest possible `after_bytes` means that the node never makes snapshots.
         self.is_urgent = self.after_bytes < usize::MAX as u64;
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
-    /// whether the stored snapshot contains them. If not, and this `is_first`, the snapshot is due at once, even if the node makes
-    /// none otherwise.
+    /// whether the stored snapshot contains them. If not, the first call for this `last` (`is_first`) makes a snapshot
+    /// due at once, even if the node makes none otherwise. Later calls only poll for the result.
     pub(crate) fn discard_through(&mut self, last: LogIndex, is_first: bool) -> bool {
         self.discarded = self.discarded.max(last);
         self.is_urgent |= is_first && self.snapshot_index < last;
@@ -168,25 +168,25 @@ impl Compaction {
         // of 2 leaves time to install it.
         let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
-        while self.cuts.len() > 1 && self.bytes_since(&self.cuts[0]) > max_bytes {
-            self.cuts.pop_front();
+        while self.points.len() > 1 && self.bytes_since(&self.points[0]) > max_bytes {
+            self.points.pop_front();
         }
         let usual = LogIndex(last.0.saturating_sub(options.keep_entries));
         // The last entry that is deleted.
         let mut base = usual;
-        let mut outrun = None;
+        let mut too_slow = None;
         for (node, progress) in followers.iter().filter(|(_, progress)| progress.covered() < usual) {
-            match self.cuts.iter().rev().find(|cut| cut.index <= progress.covered()) {
-                Some(cut) => base = base.min(cut.index),
-                None if progress.snapshot.is_some() => outrun = Some(*node),
+            match self.points.iter().rev().find(|point| point.index <= progress.covered()) {
+                Some(point) => base = base.min(point.index),
+                None if progress.snapshot.is_some() => too_slow = Some(*node),
                 None => {}
             }
         }
         base = base.max(self.discarded.min(last));
-        while self.cuts.len() > 1 && self.cuts[0].index < base {
-            self.cuts.pop_front();
+        while self.points.len() > 1 && self.points[0].index < base {
+            self.points.pop_front();
         }
-        (last.0 - base.0, outrun)
+        (last.0 - base.0, too_slow)
     }
 
     /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching up with
@@ -251,7 +251,7 @@ impl Compaction {
 
     /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have
     /// replaced that meanwhile.
-    pub(crate) fn is_news(&self, last: LogIndex) -> bool {
+    pub(crate) fn is_newer(&self, last: LogIndex) -> bool {
         last > self.snapshot_index
     }
 
@@ -341,7 +341,7 @@ mod tests {
         compaction.on_dispatched(1);
         assert!(compaction.take_due(LogIndex(3)));
         compaction.on_snapshot_from_leader(LogIndex(8));
-        assert!(!compaction.is_news(LogIndex(3)));
+        assert!(!compaction.is_newer(LogIndex(3)));
         compaction.on_installed(LogIndex(3));
         assert!(compaction.awaits_restore(LogIndex(5)), "the older snapshot was already being installed");
     }

@@ -24,7 +24,7 @@ use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
     applier::{ApplyJob, ApplyReport},
     consensus::{
-        EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, SnapshotWriter, StorageError,
+        EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn,
     },
     env::sync::Mutex,
     error::panic_message,
@@ -48,7 +48,7 @@ pub struct Export {
     /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take
     /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
     /// dropped.
-    pub write: SnapshotWriter,
+    pub write: WriteSnapshotFn,
 }
 
 impl Export {
@@ -77,14 +77,14 @@ pub(super) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
 pub(crate) struct SnapshotPlan {
     pub(crate) last: EntryId,
     pub(super) membership: Membership,
-    /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`copies`](streaming).
+    /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`streaming`].
     pub(crate) saver: Option<SharedSaver>,
 }
 
 /// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
 pub(crate) struct SnapshotTask {
     pub(crate) plan: SnapshotPlan,
-    pub(crate) write: SnapshotWriter,
+    pub(crate) write: WriteSnapshotFn,
 }
 
 /// The result of a [`SnapshotTask`].
@@ -163,7 +163,7 @@ impl Snapshots {
         }
         if report.restored > 0 && dispatch.is_durable {
             // The storage now contains the whole state that came from the leader. Replace it with a checkpoint marker.
-            self.compaction.hurry();
+            self.compaction.force_snapshot();
         }
     }
 
@@ -184,7 +184,7 @@ impl Snapshots {
             self.compaction.on_ended();
             return self.copies.put(snapshot);
         }
-        if !self.compaction.is_news(last.index) {
+        if !self.compaction.is_newer(last.index) {
             self.compaction.on_ended();
             return debug!(
                 context.logger(),
@@ -193,8 +193,8 @@ impl Snapshots {
         }
         self.compaction.on_snapshot_size(bytes, options.overrides.snapshot_expansion_factor);
         let followers = raw.status().progress;
-        let (keep, outrun) = self.compaction.entries_to_keep(last.index, bytes, &followers, options);
-        if let Some(follower) = outrun {
+        let (keep, too_slow) = self.compaction.entries_to_keep(last.index, bytes, &followers, options);
+        if let Some(follower) = too_slow {
             event!(
                 context.conditions,
                 "snapshot_too_slow",

@@ -15,8 +15,8 @@ use std::{
 use crate::{
     applier::checkpoint::is_checkpoint_marker,
     consensus::{
-        Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, SnapshotWriter, Storage,
-        StorageError, Term,
+        Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, Storage, StorageError, Term,
+        WriteSnapshotFn,
     },
     env::{sync::Mutex, thread},
     util::pipe::pipe,
@@ -58,12 +58,12 @@ impl StreamedSnapshots {
         state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
-    /// Takes the copy that replaces the stored snapshot up to `kept`, for a log that begins at `first`.
-    fn fetch(&self, kept: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
+    /// Takes the copy that replaces the stored snapshot up to `replaced`, for a log that begins at `first`.
+    fn fetch(&self, replaced: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut state = self.0.lock();
         let ready = state.ready.take().map(|ready| ready.0);
         // The log must contain the entries after the snapshot.
-        let ready = ready.filter(|ready| ready.last.index >= kept && ready.last.index.next() >= first);
+        let ready = ready.filter(|ready| ready.last.index >= replaced && ready.last.index.next() >= first);
         state.is_wanted |= ready.is_none();
         ready.ok_or(StorageError::SnapshotTemporarilyUnavailable)
     }
@@ -107,7 +107,7 @@ impl<S: Storage> Storage for StreamingStorage<S> {
                 Err(error) => self.storage.snapshot().and(Err(error.into())),
             }
         });
-        let kept = match stored {
+        let replaced = match stored {
             Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
                 stored.last.index
             }
@@ -115,13 +115,13 @@ impl<S: Storage> Storage for StreamingStorage<S> {
             Err(StorageError::Damaged(last)) => last,
             Err(error) => return Err(error),
         };
-        self.copies.fetch(kept, self.storage.first_index()?).map(Some)
+        self.copies.fetch(replaced, self.storage.first_index()?).map(Some)
     }
 }
 
 /// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the data are
 /// read.
-pub(crate) fn streamed(write: SnapshotWriter) -> io::Result<SnapshotData> {
+pub(crate) fn streamed(write: WriteSnapshotFn) -> io::Result<SnapshotData> {
     let mut measured = Measured { bytes: 0, kept: Some(Vec::new()) };
     write(&mut measured)?;
     Ok(match measured.kept {
@@ -155,7 +155,7 @@ impl Write for Measured {
 struct Streamed {
     size: u64,
     /// Only one reader can use this at a time.
-    write: Arc<Mutex<SnapshotWriter>>,
+    write: Arc<Mutex<WriteSnapshotFn>>,
 }
 
 impl SnapshotSource for Streamed {
@@ -182,7 +182,7 @@ impl SnapshotSource for Streamed {
 mod tests {
     use super::*;
 
-    fn numbers(count: u32) -> SnapshotWriter {
+    fn numbers(count: u32) -> WriteSnapshotFn {
         Box::new(move |output| (0..count).try_for_each(|number| output.write_all(&number.to_le_bytes())))
     }
 

@@ -36,7 +36,7 @@ pub(super) fn add_voter(node: u64) -> ConfChange {
 pub(super) fn text(outcome: Option<Outcome<Membership>>) -> String {
     match outcome {
         Some(Outcome::Applied(membership)) => membership.to_string(),
-        Some(Outcome::NotAccepted(refusal)) => refusal.to_string(),
+        Some(Outcome::Refused(refusal)) => refusal.to_string(),
         Some(Outcome::Unknown(reason)) => format!("unknown: {reason}"),
         None => "pending".to_owned(),
     }
@@ -111,7 +111,7 @@ fn a_change_is_refused_with_its_reason_and_on_a_follower_with_the_leader() {
     assert_eq!(leave.try_take(), Some(refused(RefusalReason::ConfChange(nonsense), Some(1))));
     let mut first = cluster.change(1, &add_voter(4));
     let mut second = cluster.change(1, &add_voter(5));
-    let Some(Outcome::NotAccepted(refusal)) = second.try_take() else { panic!("one at a time") };
+    let Some(Outcome::Refused(refusal)) = second.try_take() else { panic!("one at a time") };
     assert!(
         matches!(refusal.reason, RefusalReason::ConfChange(ConfChangeError::InFlight { .. })),
         "{refusal}"

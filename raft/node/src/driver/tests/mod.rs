@@ -414,7 +414,7 @@ fn a_node_starts_again_from_its_snapshot() {
 #[test]
 fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() {
     let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
-    let fail: crate::consensus::SnapshotWriter = Box::new(|_| panic!("no memory"));
+    let fail: crate::consensus::WriteSnapshotFn = Box::new(|_| panic!("no memory"));
     assert!(cluster.node(1).take_snapshot_task().is_none());
     for _ in 0..4 {
         cluster.propose(1, "x").on_done(drop);

@@ -139,7 +139,7 @@ impl Schedule {
     fn applied(&self) -> impl Iterator<Item = (&String, usize)> {
         self.outcomes.iter().filter_map(|(command, outcome)| match outcome {
             Outcome::Applied(line) => Some((command, *line)),
-            Outcome::NotAccepted(_) | Outcome::Unknown(_) => None,
+            Outcome::Refused(_) | Outcome::Unknown(_) => None,
         })
     }
 
@@ -156,7 +156,7 @@ impl Schedule {
                 assert!(lines.len() >= *known, "{} lines, but {known} commands were known", lines.len());
                 false
             }
-            Some(Outcome::NotAccepted(_)) => false,
+            Some(Outcome::Refused(_)) => false,
             Some(Outcome::Unknown(reason)) => panic!("a query changes nothing, and yet: {reason}"),
             None => true,
         });
@@ -196,7 +196,7 @@ impl Schedule {
             let times = lines.iter().filter(|line| *line == command).count();
             match outcome {
                 Outcome::Applied(_) => assert_eq!(times, 1, "{command}"),
-                Outcome::NotAccepted(refusal) => assert_eq!(times, 0, "{command}: {refusal}"),
+                Outcome::Refused(refusal) => assert_eq!(times, 0, "{command}: {refusal}"),
                 Outcome::Unknown(_) => assert!(times <= 1, "{command}"),
             }
         }

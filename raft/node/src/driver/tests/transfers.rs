@@ -73,9 +73,8 @@ fn a_transfer_under_load_loses_no_command_that_was_acknowledged() {
     let outcomes: Vec<_> = proposals.iter_mut().map(Ticket::try_take).collect();
     let applied = outcomes.iter().filter(|outcome| matches!(outcome, Some(Outcome::Applied(_)))).count();
     assert!(applied >= 50, "{applied}");
-    let is_known = |outcome: &Option<Outcome<usize>>| {
-        matches!(outcome, Some(Outcome::Applied(_) | Outcome::NotAccepted(_)))
-    };
+    let is_known =
+        |outcome: &Option<Outcome<usize>>| matches!(outcome, Some(Outcome::Applied(_) | Outcome::Refused(_)));
     assert!(outcomes.iter().all(is_known), "{outcomes:?}");
     for id in 1..=3 {
         assert_eq!(cluster.lines(id).len(), applied);

@@ -265,7 +265,7 @@ fn a_node_without_a_quorum_refuses_and_does_not_quiesce() {
     servers.pass(100);
     let mut ticket = servers.propose(leader, "in vain");
     servers.pass(1);
-    let is_refused = |outcome: &Outcome<usize>| matches!(outcome, Outcome::NotAccepted(refusal) if refusal.reason == RefusalReason::NoLeader);
+    let is_refused = |outcome: &Outcome<usize>| matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader);
     assert!(ticket.try_take().as_ref().is_some_and(is_refused));
     assert_ne!(servers.process(leader).driver().raw.role(), StateRole::Leader);
 }

@@ -35,8 +35,8 @@ impl ConnectionRefusal {
 
 impl ConnectError {
     /// Returns the error for an attempt that has failed before the handshake.
-    pub fn unanswered(error: &io::Error) -> Self {
-        ConnectionRefusal::Unanswered.error(format!("nobody answers there ({error})"))
+    pub fn connect_failed(error: &io::Error) -> Self {
+        ConnectionRefusal::ConnectFailed.error(format!("nobody answers there ({error})"))
     }
 
     /// Returns the error for a node that is not the expected one.
@@ -62,7 +62,7 @@ impl ConnectError {
     }
 
     /// Returns whether the problem lasts until an operator changes something.
-    pub const fn will_last(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         self.is_of_credentials() || matches!(self.refusal(), ConnectionRefusal::Version)
     }
 
@@ -70,7 +70,7 @@ impl ConnectError {
     pub const fn is_of_credentials(&self) -> bool {
         matches!(
             self.refusal(),
-            ConnectionRefusal::Secret | ConnectionRefusal::Protection | ConnectionRefusal::Certificate
+            ConnectionRefusal::Secret | ConnectionRefusal::SecurityMode | ConnectionRefusal::Certificate
         )
     }
 }
@@ -80,7 +80,7 @@ impl From<io::Error> for ConnectError {
     fn from(error: io::Error) -> Self {
         // Operating systems report a timeout with two different kinds.
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) {
-            ConnectionRefusal::Silent.error("it did not introduce itself in time")
+            ConnectionRefusal::TimedOut.error("it did not introduce itself in time")
         } else if error.get_ref().is_some_and(|cause| cause.is::<Damaged>()) {
             ConnectionRefusal::Damaged.error("its hello was damaged on the network")
         } else if error.kind() == io::ErrorKind::InvalidData {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{connect_error::ConnectError, sockets::Socket, statistics::ConnectionRefusal::Unanswered};
+use super::{connect_error::ConnectError, sockets::Socket, statistics::ConnectionRefusal::ConnectFailed};
 use crate::env::net::{TcpStream, resolve};
 
 /// Tries each IP address that `address` resolves to.
@@ -11,15 +11,15 @@ pub(super) fn connect_tcp(
     timeout: Duration,
     is_stopping: impl Fn() -> bool,
 ) -> Result<Socket, ConnectError> {
-    let unresolved = |error| Unanswered.error(format!("its address cannot be resolved: {error}"));
-    let mut last = Unanswered.error("its address resolves to no IP address");
+    let unresolved = |error| ConnectFailed.error(format!("its address cannot be resolved: {error}"));
+    let mut last = ConnectFailed.error("its address resolves to no IP address");
     for place in resolve(address).map_err(unresolved)? {
         if is_stopping() {
             break;
         }
         match TcpStream::connect_timeout(&place, timeout) {
             Ok(socket) => return Ok(Socket::new(socket)),
-            Err(error) => last = ConnectError::unanswered(&error),
+            Err(error) => last = ConnectError::connect_failed(&error),
         }
     }
     Err(last)

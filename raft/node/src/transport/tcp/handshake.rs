@@ -42,7 +42,7 @@ pub(super) fn initiate(
 pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Option<Caller>, ConnectError> {
     let call = Hello::read(&mut connection.reading).inspect_err(|error| {
         // A node with another protection or version can read enough of this answer to report the reason.
-        if let reason @ (ConnectionRefusal::Protection | ConnectionRefusal::Version) = error.refusal() {
+        if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
             let _told = send_hello(shared, connection, reason.code(), NodeId(0));
         }
     })?;

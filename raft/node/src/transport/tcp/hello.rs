@@ -76,7 +76,7 @@ pub(super) struct Hello {
 
 /// How a connection is protected. Its first bytes show this.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Protection {
+pub(super) enum SecurityMode {
     /// The hello is not encrypted.
     None,
     /// Both sides first prove that they know the secret.
@@ -85,7 +85,7 @@ pub(super) enum Protection {
     Tls,
 }
 
-impl Protection {
+impl SecurityMode {
     /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a node.
     fn of(first: &[u8]) -> Option<Self> {
         match first {
@@ -98,7 +98,7 @@ impl Protection {
     }
 }
 
-impl fmt::Display for Protection {
+impl fmt::Display for SecurityMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::None => "neither a secret nor TLS",
@@ -156,7 +156,7 @@ impl Hello {
 
     /// Waits for the hello of the other side. It has the same format inside an encrypted connection.
     pub(super) fn read(reader: &mut impl Read) -> Result<Self, ConnectError> {
-        let bytes = read_first_bytes(reader, Protection::None)?;
+        let bytes = read_first_bytes(reader, SecurityMode::None)?;
         if crc32fast::hash(&bytes[..CHECKSUM_OFFSET]).to_be_bytes() != bytes[CHECKSUM_OFFSET..] {
             return Err(io::Error::from(Damaged).into());
         }
@@ -186,21 +186,21 @@ pub(super) fn first_bytes(magic: [u8; 8], code: u8) -> [u8; LENGTH] {
 /// without a secret. So each side can report that the other one uses a different protection.
 pub(super) fn read_first_bytes(
     reader: &mut impl Read,
-    ours: Protection,
+    ours: SecurityMode,
 ) -> Result<[u8; LENGTH], ConnectError> {
     let mut bytes = Vec::with_capacity(LENGTH);
     let read = reader.take(LENGTH as u64).read_to_end(&mut bytes);
-    let protection = Protection::of(&bytes);
+    let mode = SecurityMode::of(&bytes);
     // Check this even if the hello is incomplete, because a refusal over TLS is shorter.
-    if let Some(theirs) = protection.filter(|theirs| *theirs != ours) {
-        return Err(ConnectionRefusal::Protection.error(format!(
+    if let Some(theirs) = mode.filter(|theirs| *theirs != ours) {
+        return Err(ConnectionRefusal::SecurityMode.error(format!(
             "it uses {theirs}, and this program {ours}: set `secret_file` in all servers and clients of the cluster, \
              or use TLS in all of them"
         )));
     }
     read?;
     let bytes: [u8; LENGTH] = bytes.try_into().map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-    if protection.is_none() {
+    if mode.is_none() {
         return Err(wrong_protocol());
     }
     match (&bytes[VERSION_OFFSET..]).get_u16() {
@@ -213,7 +213,7 @@ pub(super) fn read_first_bytes(
 }
 
 pub(super) fn wrong_protocol() -> ConnectError {
-    ConnectionRefusal::Foreign
+    ConnectionRefusal::WrongProtocol
         .error("the program at this address does not use this protocol: check the address")
 }
 
@@ -258,7 +258,7 @@ mod tests {
             let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;
             let expected = match at {
-                0..VERSION_OFFSET => ConnectionRefusal::Foreign,
+                0..VERSION_OFFSET => ConnectionRefusal::WrongProtocol,
                 VERSION_OFFSET..CODE_OFFSET => ConnectionRefusal::Version,
                 _ => ConnectionRefusal::Damaged,
             };

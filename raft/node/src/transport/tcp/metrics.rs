@@ -7,7 +7,7 @@ use super::{
     state::Shared,
     statistics::{ConnectionRefusal, Counters, CountsByReason, Dropped, PeerCounters, read},
 };
-use crate::metrics::{MetricSource, Metrics, Page};
+use crate::metrics::{Encoder, MetricSource, Metrics};
 
 /// The metrics of a transport, which `docs/metrics.md` lists. [Add](Metrics::add) them to those of a node, or print them by
 /// themselves. They do not keep the transport running.
@@ -15,40 +15,38 @@ use crate::metrics::{MetricSource, Metrics, Page};
 pub struct TcpMetrics(pub(super) Arc<Shared>);
 
 impl MetricSource for TcpMetrics {
-    fn describe(&self, page: &mut Page<'_>) {
+    fn collect(&self, out: &mut Encoder<'_>) {
         let shared = &self.0;
-        describe_peers(&shared.all_peers(), page);
-        Counters::ALL
-            .iter()
-            .for_each(|(name, help, value)| page.counter(name, help, value(&shared.counters)));
-        page.counter("quorate_tcp_panics", "Panics in the transport's threads", read(&shared.threads.panics));
-        page.gauge("quorate_tcp_incoming", "Open connections from peers", shared.incoming.len() as u64);
+        collect_peers(&shared.all_peers(), out);
+        Counters::ALL.iter().for_each(|(name, help, value)| out.counter(name, help, value(&shared.counters)));
+        out.counter("quorate_tcp_panics", "Panics in the transport's threads", read(&shared.threads.panics));
+        out.gauge("quorate_tcp_incoming", "Open connections from peers", shared.incoming.len() as u64);
         let help = "Open connections whose caller has not introduced itself";
-        page.gauge("quorate_tcp_unauthenticated", help, shared.unauthenticated.len() as u64);
+        out.gauge("quorate_tcp_unauthenticated", help, shared.unauthenticated.len() as u64);
         let refused = ConnectionRefusal::ALL
             .iter()
             .map(|reason| (reason.name(), shared.counters.refused.count(reason.code())));
-        page.counters("quorate_tcp_incoming_refused", "Refused connections, by reason", "reason", refused);
+        out.counters("quorate_tcp_incoming_refused", "Refused connections, by reason", "reason", refused);
 
         let Some(status) = shared.options.credential_status() else { return };
         let help = "How often the secret or the certificates were replaced since the start";
-        page.counter("quorate_credentials_reloads", help, status.reloads);
+        out.counter("quorate_credentials_reloads", help, status.reloads);
         let help =
             "1 while the files of the secret or the certificates cannot be used, and the earlier ones are";
-        page.gauge("quorate_credentials_reload_failed", help, status.error.is_some().into());
+        out.gauge("quorate_credentials_reload_failed", help, status.error.is_some().into());
         if let Some(expiry) = status.expiry {
             let help = "When the certificate of this server expires, in seconds since 1970";
-            page.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.at.as_secs());
+            out.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.at.as_secs());
         }
     }
 }
 
-fn describe_peers(peers: &[Arc<Peer>], page: &mut Page<'_>) {
+fn collect_peers(peers: &[Arc<Peer>], out: &mut Encoder<'_>) {
     for (name, help, value) in PeerCounters::ALL {
-        page.counters(name, help, "peer", peers.iter().map(|peer| (peer.id, value(&peer.counters))));
+        out.counters(name, help, "peer", peers.iter().map(|peer| (peer.id, value(&peer.counters))));
     }
     let mut gauge = |name, help, value: fn(&Peer) -> usize| {
-        page.gauges(name, help, "peer", peers.iter().map(|peer| (peer.id, value(peer) as u64)));
+        out.gauges(name, help, "peer", peers.iter().map(|peer| (peer.id, value(peer) as u64)));
     };
     gauge("quorate_tcp_connected", "1 for each peer to which messages can be sent now", |peer| {
         peer.is_connected().into()
@@ -62,7 +60,7 @@ fn describe_peers(peers: &[Arc<Peer>], page: &mut Page<'_>) {
     let round_trips =
         peers.iter().map(|peer| (peer.id, Duration::from_micros(read(&peer.counters.round_trip))));
     let help = "Latest round-trip time to the peer; absent if it is not known";
-    page.durations(
+    out.durations(
         "quorate_tcp_round_trip_seconds",
         help,
         "peer",
@@ -74,14 +72,14 @@ fn describe_peers(peers: &[Arc<Peer>], page: &mut Page<'_>) {
     };
     let refused =
         ConnectionRefusal::ALL.iter().map(|reason| (reason.name(), sum(|all| &all.refused, reason.code())));
-    page.counters(
+    out.counters(
         "quorate_tcp_attempts_refused",
         "Failed attempts to connect to peers, by reason",
         "reason",
         refused,
     );
     let dropped = Dropped::ALL.iter().map(|reason| (reason.name(), sum(|all| &all.dropped, reason.code())));
-    page.counters(
+    out.counters(
         "quorate_tcp_messages_dropped",
         "Messages to peers that were dropped, by reason",
         "reason",

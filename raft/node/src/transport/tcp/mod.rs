@@ -52,7 +52,7 @@
 //! use quorate_log::{DiskLog, DiskOptions};
 //! use quorate_node::{
 //!     GroupId, Node, Options, RestoreError, StateMachine,
-//!     consensus::{Config, LogIndex, Membership, NodeId, SnapshotWriter},
+//!     consensus::{Config, LogIndex, Membership, NodeId, WriteSnapshotFn},
 //!     transport::tcp::{Identity, TcpOptions, TcpTransport},
 //! };
 //! use slog::{Discard, Logger, o};
@@ -71,7 +71,7 @@
 //!     fn query(&self, (): ()) -> u64 {
 //!         self.0
 //!     }
-//!     fn snapshot(&self) -> SnapshotWriter {
+//!     fn snapshot(&self) -> WriteSnapshotFn {
 //!         let count = self.0;
 //!         Box::new(move |output| output.write_all(&count.to_be_bytes()))
 //!     }
@@ -419,7 +419,7 @@ impl TcpTransport {
 
 impl Shared {
     fn stop(&self) {
-        let is_news = self.threads.stop();
+        let was_running = self.threads.stop();
         // Later attempts to set a peer see that the transport is stopping.
         std::mem::take(&mut *self.peers.write()).values().for_each(|peer| peer.close());
         self.poller.wake();
@@ -435,7 +435,7 @@ impl Shared {
             inbound::listener::wake(self.local_address);
             left = self.threads.wait((self.options.setup_timeout() / 10).min(Duration::from_secs(1)));
         }
-        if is_news && left > 0 {
+        if was_running && left > 0 {
             warn!(self.logger, "{left} network threads have not ended in time, and will end later");
         }
     }

@@ -18,7 +18,7 @@ use super::{
     deadline::Deadline,
     frame::{self, FrameError, Kind},
     hello::{Caller, Hello, Purpose},
-    inbound::caller::{ReceiveError, Receiver},
+    inbound::caller::{AcceptedCaller, ReceiveError},
     peer::{Peer, writer::PeerWriter},
     sockets::OpenSocket,
     state::Shared,
@@ -81,7 +81,7 @@ enum Direction {
         _open: OpenSocket<()>,
     },
     Incoming {
-        caller: Receiver,
+        caller: AcceptedCaller,
         writing: WriteHalf,
         _open: OpenSocket<Caller>,
     },
@@ -109,11 +109,11 @@ impl PollerThread {
     /// Serves connections until the transport stops.
     pub(super) fn run(mut self, shared: &Arc<Shared>) {
         let (mut events, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
-        let mut chores_at = Deadline::after(shared.options.timeout);
+        let mut maintain_at = Deadline::after(shared.options.timeout);
         while !shared.threads.are_stopping() {
             // Timers are compared with the time before the poll. So after a pause of this process, it reads before it judges.
             let now = Deadline::after(Duration::ZERO);
-            let wake_at = self.links.values().map(|link| link.wake_at(now)).fold(chores_at, Deadline::min);
+            let wake_at = self.links.values().map(|link| link.wake_at(now)).fold(maintain_at, Deadline::min);
             if let Err(error) = self.poller.poll(&mut events, Some(wake_at.instant() - now.instant()))
                 && error.kind() != ErrorKind::Interrupted
             {
@@ -140,8 +140,8 @@ impl PollerThread {
             for (token, error) in self.links.iter_mut().filter_map(serve).collect::<Vec<_>>() {
                 self.links.remove(&token).into_iter().for_each(|link| link.end(shared, &error));
             }
-            if chores_at <= now {
-                chores_at = Deadline::after(shared.options.timeout);
+            if maintain_at <= now {
+                maintain_at = Deadline::after(shared.options.timeout);
                 let old = shared.partial_snapshots.take_old();
                 if !old.is_empty() {
                     // This thread must not wait for a disk.
@@ -185,7 +185,7 @@ impl Link {
     /// Returns the link on which this node receives from `caller`, whose hello has the time `idle`.
     pub(super) fn incoming(
         shared: &Shared,
-        caller: Receiver,
+        caller: AcceptedCaller,
         connection: Connection,
         open: OpenSocket<Caller>,
         idle: Duration,

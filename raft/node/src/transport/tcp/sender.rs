@@ -1,4 +1,4 @@
-//! The sender that a node's event loop uses.
+//! The sender that a node's main loop uses.
 
 use std::{fmt, sync::Arc};
 

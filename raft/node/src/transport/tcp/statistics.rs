@@ -35,15 +35,15 @@ reasons! {
     /// Why a connection was refused or failed. The numbers are those in the answer to a hello.
     pub ConnectionRefusal {
         /// Nothing answers at the address.
-        Unanswered = 0 "unanswered",
+        ConnectFailed = 0 "unanswered",
         /// The reason is not known to this release.
         Unknown = 1 "unknown",
         /// The connection broke during the handshake.
         Broken = 2 "broken",
         /// The other side did not introduce itself in time.
-        Silent = 3 "silent",
+        TimedOut = 3 "silent",
         /// The other side does not speak this protocol.
-        Foreign = 4 "foreign",
+        WrongProtocol = 4 "foreign",
         /// The hello was damaged on the network.
         Damaged = 5 "damaged",
         /// The releases support no common version of the protocol.
@@ -63,7 +63,7 @@ reasons! {
         /// The nodes have different secrets.
         Secret = 13 "secret",
         /// The nodes use different protections. For example, only one of them uses a secret or TLS.
-        Protection = 14 "protection",
+        SecurityMode = 14 "protection",
         /// The node was removed from the cluster, and the other side refuses it.
         Removed = 15 "removed",
         /// The other side does not belong to a cluster yet.
@@ -98,7 +98,8 @@ impl ConnectionRefusal {
     /// Returns how long connections must fail for this reason until there is a warning. Some reasons may only mean that one of
     /// the two nodes is starting.
     pub(super) const fn delay(self) -> Duration {
-        let may_be_starting = matches!(self, Self::Unanswered | Self::Broken | Self::Silent | Self::NotReady);
+        let may_be_starting =
+            matches!(self, Self::ConnectFailed | Self::Broken | Self::TimedOut | Self::NotReady);
         Duration::from_secs(if may_be_starting { 5 } else { 0 })
     }
 
@@ -123,7 +124,7 @@ impl ConnectionRefusal {
             Self::Secret => {
                 "it has another secret; give all servers the same one, and derive those of admins and clients from it"
             }
-            Self::Protection => {
+            Self::SecurityMode => {
                 "it uses another kind of protection; give all nodes of the cluster the same secret, or run all with \
                  TLS"
             }
@@ -134,11 +135,11 @@ impl ConnectionRefusal {
             }
             Self::NotReady => "it is still starting, or does not belong to a cluster yet",
             Self::IncarnationNotSaved => "it cannot store this node's incarnation; check its disk",
-            Self::Unanswered
+            Self::ConnectFailed
             | Self::Unknown
             | Self::Broken
-            | Self::Silent
-            | Self::Foreign
+            | Self::TimedOut
+            | Self::WrongProtocol
             | Self::Damaged => "its log says why",
         }
     }

@@ -17,6 +17,7 @@ use crate::{
         sync::{Condvar, Mutex},
         thread::{self, ThreadId},
     },
+    error::panic_message,
     util::backoff::Backoff,
 };
 
@@ -95,10 +96,8 @@ impl Threads {
             Err(payload) => payload,
         };
         self.panics.fetch_add(1, Ordering::Relaxed);
-        let text = payload.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
         error!(self.logger, "a network thread has panicked, and continues: please report this"; "thread" => name,
-            "panic" => text.unwrap_or("no message"));
+            "panic" => panic_message(&*payload));
         None
     }
 
@@ -113,10 +112,10 @@ impl Threads {
 
     /// Tells all threads to stop. Returns false if this was already called.
     pub(super) fn stop(&self) -> bool {
-        let is_news = !self.stopping.swap(true, Ordering::AcqRel);
+        let was_running = !self.stopping.swap(true, Ordering::AcqRel);
         let _guard = self.running.lock();
         self.changed.notify_all();
-        is_news
+        was_running
     }
 
     /// Waits for at most `at_most` until all threads except the caller's have ended. Returns the number of threads that

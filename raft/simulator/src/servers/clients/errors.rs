@@ -29,7 +29,7 @@ impl Caller {
             CallError::TimedOut | CallError::WaitTimedOut => true,
             CallError::Unreachable(_) => is_read,
             CallError::OtherCluster { .. } => self.has_own_server(before),
-            CallError::NotAccepted(refusal) => {
+            CallError::Refused(refusal) => {
                 is_read && matches!(refusal.reason, RefusalReason::NoLeader | RefusalReason::ReadTimeout)
             }
             _ => false,

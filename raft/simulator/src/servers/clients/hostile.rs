@@ -62,7 +62,7 @@ fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
         ("supersede the cluster", system(&[4, 7, 9, 1, 1, 0])),
         ("begin an epoch", system(&[0, 0])),
         ("begin a version", system(&[1, 2])),
-        ("let time pass", propose(SessionCommand::PassTime)),
+        ("let time pass", propose(SessionCommand::AdvanceTime)),
         ("transfer a leadership", vec![1, 0, group, 3, 1]),
         ("remove a server", vec![1, 6, 1, 0, 1]),
         ("remove a group", vec![1, 6, 2, 4, group]),

@@ -98,7 +98,7 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
 fn until_accepted<T>(caller: &Caller, send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     loop {
         match send() {
-            Err(CallError::NotAccepted(refusal)) if refusal.reason == RefusalReason::StorageFull => {
+            Err(CallError::Refused(refusal)) if refusal.reason == RefusalReason::StorageFull => {
                 os::sleep(PAUSE);
             }
             // While the command waited, the burst of another client may have evicted its session.

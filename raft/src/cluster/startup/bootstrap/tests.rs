@@ -6,8 +6,8 @@ use rand_pcg::Pcg64;
 use super::*;
 use crate::consensus::NodeId;
 
-fn member(number: usize, store: u64) -> InitialMember {
-    InitialMember { address: format!("s{number}"), store, created_ms: 7 }
+fn member(number: usize, dir_id: u64) -> InitialMember {
+    InitialMember { address: format!("s{number}"), dir_id, created_ms: 7 }
 }
 
 fn addresses(count: usize) -> BTreeSet<String> {
@@ -21,8 +21,8 @@ fn bootstrap(count: usize, number: usize) -> Bootstrap {
 #[test]
 fn a_server_that_is_alone_founds_at_once() {
     let mut alone = bootstrap(1, 0);
-    let Step::Bind(members) = alone.step() else { panic!() };
-    alone.bind(members.clone());
+    let Step::Prepare(members) = alone.step() else { panic!() };
+    alone.prepare(members.clone());
     assert_eq!(alone.step(), Step::Begin(members.clone()));
     assert_eq!(members.node_of(10), Some(NodeId(1)));
 }
@@ -43,13 +43,13 @@ fn the_id_of_a_cluster_stays_as_it_is() {
 #[test]
 fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
     let mut one = bootstrap(3, 0);
-    let willing = |member, addresses| BootstrapState::Willing { member, addresses, has_given_up: false };
+    let proposed = |member, addresses| BootstrapState::Proposed { member, addresses, has_given_up: false };
     let told = |error: Result<(), ServerError>| error.unwrap_err().to_string();
-    let differ = told(one.receive("s1", willing(member(1, 11), addresses(4))));
+    let differ = told(one.receive("s1", proposed(member(1, 11), addresses(4))));
     assert!(differ.contains("has another list"), "{differ}");
-    let other = told(one.receive("s2", willing(member(1, 11), addresses(3))));
+    let other = told(one.receive("s2", proposed(member(1, 11), addresses(3))));
     assert!(other.contains("uses the address s1 itself"), "{other}");
-    // The others have created a cluster with the earlier store of this server.
+    // The others have created a cluster with the earlier directory id of this server.
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut late = bootstrap(3, 0);
     late.receive("s1", BootstrapState::Created(earlier)).unwrap();
@@ -63,29 +63,29 @@ fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
 fn an_initial_member_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut emptied = bootstrap(3, 0);
-    let bound_state = |has_given_up| BootstrapState::Bound { members: earlier.clone(), has_given_up };
-    emptied.receive("s1", bound_state(true)).unwrap();
+    let prepared_state = |has_given_up| BootstrapState::Prepared { members: earlier.clone(), has_given_up };
+    emptied.receive("s1", prepared_state(true)).unwrap();
     assert!(emptied.failure().is_none() && emptied.step() == Step::Ask);
     assert_eq!(emptied.pending().count(), 2, "the others may have created the cluster");
     emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
     assert_eq!(emptied.step(), Step::Join("s2".to_owned()));
 
-    // A server that is bound learns that the cluster exists without the emptied server.
-    let mut bound = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
-    bound.receive("s2", bound_state(false)).unwrap();
-    let willing =
-        BootstrapState::Willing { member: member(0, 10), addresses: addresses(3), has_given_up: true };
-    bound.receive("s0", willing).unwrap();
-    assert!(bound.has_given_up() && bound.failure().is_none() && bound.pending().count() == 2);
-    bound.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
-    assert!(bound.failure().is_none() && bound.step() == Step::Begin(earlier));
+    // A server that is prepared learns that the cluster exists without the emptied server.
+    let mut prepared = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
+    prepared.receive("s2", prepared_state(false)).unwrap();
+    let proposed =
+        BootstrapState::Proposed { member: member(0, 10), addresses: addresses(3), has_given_up: true };
+    prepared.receive("s0", proposed).unwrap();
+    assert!(prepared.has_given_up() && prepared.failure().is_none() && prepared.pending().count() == 2);
+    prepared.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
+    assert!(prepared.failure().is_none() && prepared.step() == Step::Begin(earlier));
 }
 
 /// A server and the data on its disk.
 struct Simulated {
     number: usize,
-    store: u64,
-    bound: Option<InitialMembers>,
+    dir_id: u64,
+    prepared: Option<InitialMembers>,
     begun: Option<InitialMembers>,
     /// `None` while the server is down, or after it has failed with an error.
     process: Option<Bootstrap>,
@@ -101,8 +101,8 @@ impl Simulated {
     }
 
     fn start(&mut self, count: usize) {
-        let own = member(self.number, self.store);
-        self.process = Bootstrap::new(own, addresses(count), self.bound.clone()).ok();
+        let own = member(self.number, self.dir_id);
+        self.process = Bootstrap::new(own, addresses(count), self.prepared.clone()).ok();
     }
 
     /// Carries out the next step. The process may crash in the middle of it, depending on `random`.
@@ -111,12 +111,12 @@ impl Simulated {
         match process.step() {
             Step::Ask => {}
             Step::Join(_) => (self.process, self.is_refused) = (None, true),
-            Step::Bind(members) => {
-                self.bound = Some(members.clone());
+            Step::Prepare(members) => {
+                self.prepared = Some(members.clone());
                 if random.random_bool(0.1) {
                     self.process = None;
                 } else {
-                    process.bind(members);
+                    process.prepare(members);
                 }
             }
             Step::Begin(members) => self.begun = Some(members),
@@ -129,12 +129,12 @@ impl Simulated {
 fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
     let mut random = Pcg64::seed_from_u64(seed);
     let count = random.random_range(1..=5);
-    let mut next_store = 100;
+    let mut next_id = 100;
     let mut servers: Vec<_> = (0..count)
         .map(|number| Simulated {
             number,
-            store: number as u64,
-            bound: None,
+            dir_id: number as u64,
+            prepared: None,
             begun: None,
             process: None,
             is_refused: false,
@@ -147,8 +147,8 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
         let number = random.random_range(0..count);
         let server = &mut servers[number];
         if !is_undisturbed && random.random_bool(emptied) {
-            (server.store, next_store) = (next_store, next_store + 1);
-            (server.bound, server.begun, server.process, server.is_refused) = (None, None, None, false);
+            (server.dir_id, next_id) = (next_id, next_id + 1);
+            (server.prepared, server.begun, server.process, server.is_refused) = (None, None, None, false);
         } else if !is_undisturbed && random.random_bool(0.05) {
             server.process = None;
         } else if server.process.is_none() && server.begun.is_none() && !server.is_refused {
@@ -190,8 +190,8 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
         let servers = simulate(seed, 0.02);
         let begun: Vec<_> = servers.iter().filter_map(|server| server.begun.as_ref()).collect();
         for (one, other) in begun.iter().flat_map(|one| begun.iter().map(move |other| (one, other))) {
-            let shares = one.nodes().any(|(_, member)| other.node_of(member.store).is_some());
-            assert!(one == other || !shares, "seed {seed}: two clusters share a store");
+            let shares = one.nodes().any(|(_, member)| other.node_of(member.dir_id).is_some());
+            assert!(one == other || !shares, "seed {seed}: two clusters share a directory");
         }
         created_in_part += u32::from(!begun.is_empty() && begun.len() < servers.len());
     }
@@ -201,14 +201,14 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
 #[test]
 fn servers_are_told_to_begin_again_only_if_none_of_them_can_create_the_cluster() {
     let members = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
-    let bound = |number| {
+    let prepared = |number| {
         Bootstrap::new(member(number, 10 + number as u64), addresses(3), Some(members.clone())).unwrap()
     };
     for has_heard_of_lost_store in [false, true] {
-        let mut servers = [bootstrap(3, 0), bound(1), bound(2)];
+        let mut servers = [bootstrap(3, 0), prepared(1), prepared(2)];
         if has_heard_of_lost_store {
             servers[2]
-                .receive("s0", BootstrapState::Bound { members: members.clone(), has_given_up: false })
+                .receive("s0", BootstrapState::Prepared { members: members.clone(), has_given_up: false })
                 .unwrap();
         }
         // Only two servers talk at a time.

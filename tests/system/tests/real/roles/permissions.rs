@@ -39,7 +39,7 @@ const ADMIN_REQUESTS: Variants = &[
 const PEER_REQUESTS: Variants = &[
     ("bootstrap", SERVER),
     ("join", SERVER),
-    ("locate", SERVER),
+    ("announce", SERVER),
     ("versions", SERVER),
     ("forwarded", NOBODY),
     ("transfer leader", SERVER),
@@ -55,7 +55,7 @@ const PEER_REQUESTS: Variants = &[
 const GROUP_REQUESTS: Variants = &[
     ("propose", NOBODY),
     ("read, with an empty batch", NOBODY),
-    ("routing", CLIENT),
+    ("topology", CLIENT),
     ("await leader", CLIENT),
 ];
 
@@ -75,7 +75,7 @@ const OPERATIONS: Variants = &[
 ];
 
 const SESSION_COMMANDS: Variants =
-    &[("plain", CLIENT), ("open", CLIENT), ("apply", CLIENT), ("close", CLIENT), ("pass time", SERVER)];
+    &[("plain", CLIENT), ("open", CLIENT), ("apply", CLIENT), ("close", CLIENT), ("advance time", SERVER)];
 
 const SYSTEM_COMMANDS: Variants =
     &[("begin epoch", ADMIN), ("begin version", NOBODY), ("digest", NOBODY), ("skipped", NOBODY)];

@@ -44,5 +44,5 @@ fn takes<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
 }
 
 fn refusal(error: &CallError) -> Option<RefusalReason> {
-    if let CallError::NotAccepted(refusal) = error { Some(refusal.reason) } else { None }
+    if let CallError::Refused(refusal) = error { Some(refusal.reason) } else { None }
 }

@@ -56,7 +56,7 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
 
         let mut poisoned = server.call_async(Push(POISON));
         poisoned.wait(TIMEOUT).unwrap_err();
-        let Err(CallError::NotAccepted(refusal)) = server.call(Push(4)) else { panic!("it was not refused") };
+        let Err(CallError::Refused(refusal)) = server.call(Push(4)) else { panic!("it was not refused") };
         let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
         skip(&server, index).wait(TIMEOUT).unwrap();
         assert_eq!(poisoned.wait(TIMEOUT), Err(CallError::Skipped));

@@ -105,7 +105,7 @@ fn numbers(group: &Group<List>) -> Vec<u64> {
 }
 
 fn is_refused_as_failed(error: &CallError) -> bool {
-    matches!(error, CallError::NotAccepted(refusal) if matches!(refusal.reason, RefusalReason::StateMachineFailed { .. }))
+    matches!(error, CallError::Refused(refusal) if matches!(refusal.reason, RefusalReason::StateMachineFailed { .. }))
 }
 
 /// Pushes 1, 2 and the poison. Returns the index of the poison.

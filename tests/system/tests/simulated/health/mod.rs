@@ -59,7 +59,7 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
             follower.run(readiness_failures).first() == Some(&ConditionKind::DiskStalled)
         });
         await_health(&admin, Some(0), &[&format!("{name} says: the disk has finished no write")]);
-        assert_eq!(follower.run(Server::server_status).impaired, [name], "also in groups that are idle");
+        assert_eq!(follower.run(Server::server_status).unhealthy, [name], "also in groups that are idle");
         let metrics = || follower.run(|server| server.metrics().render());
         assert!(metrics().contains("condition=\"disk_stalled\",severity=\"critical\"} 1"), "{}", metrics());
         let gauge = format!("quorate_fault_tolerance{{node=\"{name}\"}} 0");

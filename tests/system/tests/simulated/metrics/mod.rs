@@ -7,8 +7,8 @@ use std::io::Read;
 use bytes::Bytes;
 use quorate::{
     NodeId,
-    consensus::{Config, LogIndex, MemStorage, SnapshotWriter},
-    metrics::{Histogram, MetricSource, Page as Rendering},
+    consensus::{Config, LogIndex, MemStorage, WriteSnapshotFn},
+    metrics::{Encoder, Histogram, MetricSource},
     node::{Handle, Node, Options, RestoreError, StateMachine},
     transport::{
         MemNetwork, Transport,
@@ -31,7 +31,7 @@ impl StateMachine for Nothing {
 
     fn query(&self, (): ()) {}
 
-    fn snapshot(&self) -> SnapshotWriter {
+    fn snapshot(&self) -> WriteSnapshotFn {
         Box::new(|_| Ok(()))
     }
 
@@ -151,9 +151,9 @@ fn elections_that_are_not_won_are_counted_as_lost() {
 struct Own(Histogram);
 
 impl MetricSource for Own {
-    fn describe(&self, page: &mut Rendering<'_>) {
-        page.counter("shop_orders", "Orders taken", 3);
-        page.histogram("shop_order_items", "Items of an order", &self.0);
+    fn collect(&self, out: &mut Encoder<'_>) {
+        out.counter("shop_orders", "Orders taken", 3);
+        out.histogram("shop_order_items", "Items of an order", &self.0);
     }
 }
 

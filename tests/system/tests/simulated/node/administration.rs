@@ -104,7 +104,7 @@ fn follower_refuses_a_change_of_membership_and_names_the_leader() {
         for refused in
             [outcome(handle.change_membership(ConfChange::leave_joint())), handle.remove(N1, TIMEOUT)]
         {
-            let Outcome::NotAccepted(refusal) = refused else { panic!("a follower changed it") };
+            let Outcome::Refused(refusal) = refused else { panic!("a follower changed it") };
             assert_eq!((refusal.reason, refusal.leader), (RefusalReason::NotLeader, Some(N1)));
         }
     });

@@ -28,6 +28,6 @@ use crate::support::{nodes::*, *};
 const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);
 
 fn refusal<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {
-    let Outcome::NotAccepted(refusal) = outcome else { return None };
+    let Outcome::Refused(refusal) = outcome else { return None };
     Some(refusal.reason)
 }

@@ -1,6 +1,6 @@
 //! However a node ends, no client goes on waiting.
 
-use quorate::{consensus::StorageError, node::Part, transport::Inbox as _};
+use quorate::{consensus::StorageError, node::Component, transport::Inbox as _};
 
 use super::*;
 
@@ -80,7 +80,7 @@ fn i3_storage_that_fails_stops_its_node_and_answers_all_requests() {
         let reason = stop_reason(|| StorageError::Io(std::io::Error::other("no space left")));
         assert!(matches!(reason, StopReason::Storage(_)), "{reason}");
         let reason = stop_reason(|| panic!("the disk is on fire"));
-        assert!(matches!(reason, StopReason::Panicked { part: Part::Storage, .. }), "{reason}");
+        assert!(matches!(reason, StopReason::Panicked { part: Component::Storage, .. }), "{reason}");
     });
 }
 
@@ -97,12 +97,15 @@ fn i6_dropped_node_is_stopped() {
 #[test]
 fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
     simulate(|| {
-        for part in [Part::StateMachine, Part::Storage, Part::Loop] {
+        for part in [Component::StateMachine, Component::Storage, Component::Loop] {
             let mut nodes = Nodes::start_with(1, |nodes| {
-                (nodes.has_writer, nodes.options.stop_transfer_ticks) = (part != Part::Loop, 0);
+                (nodes.has_writer, nodes.options.stop_transfer_ticks) = (part != Component::Loop, 0);
             });
-            let gate =
-                if part == Part::StateMachine { nodes.journal(N1).gate.clone() } else { nodes.disk(N1).gate };
+            let gate = if part == Component::StateMachine {
+                nodes.journal(N1).gate.clone()
+            } else {
+                nodes.disk(N1).gate
+            };
             gate.close();
             let handle = nodes.handle(N1);
             let first = handle.propose("x");
@@ -111,12 +114,12 @@ fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
             let reason = takes(STOP_TIMEOUT..STOP_TIMEOUT + TICK, || nodes.take(N1).stop().unwrap_err());
             assert!(matches!(reason, StopReason::Hung(hung) if hung == part), "{reason}");
             assert_eq!(refusal(&outcome(handle.propose("too late"))), STOPPED);
-            if part == Part::Loop {
+            if part == Component::Loop {
                 // The loop has the commands, so they get their outcomes only if it comes back.
                 gate.open();
             }
             let outcomes = takes(AT_ONCE, || [first, second].map(outcome));
-            assert!(part == Part::Loop || outcomes[0] == UNKNOWN, "{outcomes:?}");
+            assert!(part == Component::Loop || outcomes[0] == UNKNOWN, "{outcomes:?}");
             gate.open();
         }
     });

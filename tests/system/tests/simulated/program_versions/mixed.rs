@@ -49,7 +49,7 @@ fn a_client_that_is_updated_first_waits_for_the_servers() {
         let impatient = client.with_timeout(SECOND);
         for request in [Group::call, Group::query] {
             let error = takes(SECOND..SECOND + MILLISECOND, || request(&impatient, New::Erase)).unwrap_err();
-            assert!(matches!(error, CallError::NotAccepted(it) if it.reason == UnknownCommand));
+            assert!(matches!(error, CallError::Refused(it) if it.reason == UnknownCommand));
             assert!(error.to_string().contains("update the program on all"), "{error}");
         }
 

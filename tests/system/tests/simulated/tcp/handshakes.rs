@@ -30,7 +30,7 @@ fn each_wrong_hello_is_answered_with_its_reason() {
             (Hello { node: 1, ..good }, ConnectionRefusal::OtherNode),
             (Hello { node: 0, ..good }, ConnectionRefusal::OtherNode),
             (Hello { incarnation: 9, ..good }, ConnectionRefusal::Incarnation),
-            (Hello { word: 77, ..good }, ConnectionRefusal::Foreign),
+            (Hello { word: 77, ..good }, ConnectionRefusal::WrongProtocol),
         ];
         for (hello, reason) in wrong {
             let before = endpoint.statistics().refused(reason);
@@ -67,7 +67,7 @@ fn another_program_at_the_address_is_not_taken_for_the_peer() {
         one.transport.set_peer(N2, listener.local_addr().unwrap().to_string());
         let (mut socket, _) = listener.accept().unwrap();
         socket.write_all(&[b'S'; 100]).unwrap();
-        one.expect_refused_by(2, ConnectionRefusal::Foreign);
+        one.expect_refused_by(2, ConnectionRefusal::WrongProtocol);
     });
 }
 

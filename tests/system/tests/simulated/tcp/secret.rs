@@ -28,8 +28,8 @@ fn nodes_with_different_secrets_tell_each_other_so() {
 #[test]
 fn a_node_with_a_secret_and_one_without_tell_each_other_so() {
     simulate(|| {
-        expect_refusal(secured(), defaults(), ConnectionRefusal::Protection);
-        expect_refusal(defaults(), secured(), ConnectionRefusal::Protection);
+        expect_refusal(secured(), defaults(), ConnectionRefusal::SecurityMode);
+        expect_refusal(defaults(), secured(), ConnectionRefusal::SecurityMode);
     });
 }
 

@@ -153,7 +153,7 @@ impl Servers {
             else {
                 continue;
             };
-            let heartbeats = process.registry.change(|detector, calls| detector.turn(now, calls));
+            let heartbeats = process.registry.change(|detector, signals| detector.tick(now, signals));
             let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
             self.on_the_way.extend(
                 heartbeats
@@ -220,8 +220,8 @@ impl Process {
     fn receive(&self, from: usize, packet: Packet, now: Duration) {
         match packet {
             Packet::Message(envelope) => self.bench.handle.deliver(envelope),
-            Packet::ServerHeartbeat(heartbeat) => self.registry.change(|detector, calls| {
-                detector.on_server_heartbeat(NodeId(from as u64 + 1), &heartbeat, now, calls);
+            Packet::ServerHeartbeat(heartbeat) => self.registry.change(|detector, signals| {
+                detector.on_server_heartbeat(NodeId(from as u64 + 1), &heartbeat, now, signals);
             }),
         }
     }

@@ -1,4 +1,5 @@
-//! The thread that shakes hands with one caller. It passes the connection on, unless that brings a snapshot.
+//! The thread that shakes hands with one caller. It passes the connection on to the poller or to the acceptor
+//! of clients, but receives a snapshot itself.
 
 use std::{
     cell::OnceCell,
@@ -85,22 +86,22 @@ fn serve(
         return Ok(());
     }
     unauthenticated.release();
-    let receiver = Receiver { node, peer: OnceCell::new() };
+    let accepted = AcceptedCaller { node, peer: OnceCell::new() };
     // The peer is running, so connect to it now instead of waiting for the next attempt.
-    if let Some(peer) = receiver.peer(shared).filter(|peer| !peer.is_connected()) {
+    if let Some(peer) = accepted.peer(shared).filter(|peer| !peer.is_connected()) {
         peer.retry_now();
     }
     debug!(shared.logger, "{node} has connected to this node -> receive its messages"; "peer" => %node, "purpose" => ?caller.purpose);
     if caller.purpose == Purpose::Messages {
-        shared.poller.add(Link::incoming(shared, receiver, connection, entered, caller.idle)?);
-    } else if let Err(error) = snapshots::receive(shared, &receiver, connection) {
-        receiver.record_end(shared, caller.purpose, &error);
+        shared.poller.add(Link::incoming(shared, accepted, connection, entered, caller.idle)?);
+    } else if let Err(error) = snapshots::receive(shared, &accepted, connection) {
+        accepted.record_end(shared, caller.purpose, &error);
     }
     Ok(())
 }
 
 /// An accepted caller.
-pub(crate) struct Receiver {
+pub(crate) struct AcceptedCaller {
     pub(crate) node: NodeId,
     peer: OnceCell<Arc<Peer>>,
 }
@@ -130,7 +131,7 @@ impl From<io::Error> for ReceiveError {
     }
 }
 
-impl Receiver {
+impl AcceptedCaller {
     /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one while it is
     /// connected.
     pub(crate) fn peer(&self, shared: &Shared) -> Option<&Peer> {

@@ -9,7 +9,7 @@ use std::io;
 use bytes::{Buf as _, Bytes};
 use slog::info;
 
-use super::caller::{ReceiveError, Receiver};
+use super::caller::{AcceptedCaller, ReceiveError};
 use crate::{
     consensus::{Envelope, Message, wire},
     group::GroupId,
@@ -17,7 +17,7 @@ use crate::{
         connection::{Connection, WriteHalf},
         frame::{Frame, FrameError, FrameReader, Kind},
         snapshot::{
-            partial::{Origin, SnapshotTransfer},
+            partial::{SnapshotId, SnapshotTransfer},
             spool::Spool,
         },
         state::Shared,
@@ -28,27 +28,27 @@ use crate::{
 /// Receives one snapshot, or the missing part of it, delivers it to the node, and acknowledges it.
 pub(crate) fn receive(
     shared: &Shared,
-    receiver: &Receiver,
+    caller: &AcceptedCaller,
     connection: Connection,
 ) -> Result<(), ReceiveError> {
     let Connection { reading, writing } = connection.blocking(shared.options.timeout)?;
     let socket = reading.socket().clone();
     let frames = FrameReader::new(reading, shared.options.max_message_bytes);
-    let mut conversation = SnapshotConnection { shared, receiver, frames, writing };
-    let (group, mut envelope, origin) = conversation.head()?;
-    let place = shared.partial_snapshots.enter(group, &socket);
-    let mut unfinished = place.lock();
-    let mut spool = match unfinished.take().filter(|arrival| arrival.origin == origin) {
+    let mut conversation = SnapshotConnection { shared, caller, frames, writing };
+    let (group, mut envelope, id) = conversation.head()?;
+    let slot = shared.partial_snapshots.enter(group, &socket);
+    let mut unfinished = slot.lock();
+    let mut spool = match unfinished.take().filter(|arrival| arrival.id == id) {
         Some(arrival) => arrival.spool,
-        None => conversation.begin(origin.size)?,
+        None => conversation.begin(id.size)?,
     };
-    if let Err(error) = conversation.receive_chunks(origin.size, &mut spool) {
+    if let Err(error) = conversation.receive_chunks(id.size, &mut spool) {
         // This is an error of the connection, so the data that was received before is still valid.
         if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
-            let (sender, arrived) = (receiver.node, spool.arrived().bytes);
+            let (sender, arrived) = (caller.node, spool.arrived().bytes);
             info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
-                continue when {sender} connects again", origin.size; "peer" => %sender);
-            *unfinished = Some(SnapshotTransfer::new(origin, spool));
+                continue when {sender} connects again", id.size; "peer" => %sender);
+            *unfinished = Some(SnapshotTransfer::new(id, spool));
         }
         return Err(error);
     }
@@ -60,7 +60,7 @@ pub(crate) fn receive(
         // The sender must not take it for delivered.
         return Ok(());
     }
-    if let Some(peer) = receiver.peer(shared) {
+    if let Some(peer) = caller.peer(shared) {
         add(&peer.counters.snapshots_received, 1);
     }
     Ok(conversation.writing.send_frame(Kind::SnapshotReceived, &[])?)
@@ -69,7 +69,7 @@ pub(crate) fn receive(
 /// The receiver's side of the connection.
 struct SnapshotConnection<'a> {
     shared: &'a Shared,
-    receiver: &'a Receiver,
+    caller: &'a AcceptedCaller,
     frames: FrameReader,
     writing: WriteHalf,
 }
@@ -77,12 +77,12 @@ struct SnapshotConnection<'a> {
 impl SnapshotConnection<'_> {
     fn next(&mut self) -> Result<Frame, ReceiveError> {
         let frame = self.frames.read_next()?;
-        self.receiver.count_bytes(self.shared, frame.body.len());
+        self.caller.count_bytes(self.shared, frame.body.len());
         Ok(frame)
     }
 
     /// Reads the group, the message without the snapshot's data, and the identity of the snapshot.
-    fn head(&mut self) -> Result<(GroupId, Envelope, Origin), ReceiveError> {
+    fn head(&mut self) -> Result<(GroupId, Envelope, SnapshotId), ReceiveError> {
         let mut frame = self.next()?;
         let kind = frame.kind;
         let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
@@ -94,10 +94,10 @@ impl SnapshotConnection<'_> {
             .map(GroupId)
             .ok_or_else(misplaced)?;
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
-        let envelope = self.receiver.checked(self.shared, group, wire::decode(frame.body)?)?;
+        let envelope = self.caller.checked(self.shared, group, wire::decode(frame.body)?)?;
         let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };
-        let origin = Origin { sender: self.receiver.node, last: snapshot.last, size };
-        Ok((group, envelope, origin))
+        let id = SnapshotId { sender: self.caller.node, last: snapshot.last, size };
+        Ok((group, envelope, id))
     }
 
     /// Starts to receive a new snapshot. Refuses it if it is too large.
@@ -119,8 +119,8 @@ impl SnapshotConnection<'_> {
                 self.take_chunk(size, spool, body)?;
                 self.acknowledge(spool)?;
             } else if kind == Kind::SnapshotEnd && spool.arrived().bytes == size {
-                let is_whole = *body == spool.arrived().checksum.to_be_bytes();
-                return if is_whole { Ok(()) } else { Err(ReceiveError::SnapshotDamaged) };
+                let is_valid = *body == spool.arrived().checksum.to_be_bytes();
+                return if is_valid { Ok(()) } else { Err(ReceiveError::SnapshotDamaged) };
             } else if kind != Kind::Ping {
                 // The sender uses pings to show that it is still reading the data.
                 return Err(FrameError::Misplaced(kind).into());

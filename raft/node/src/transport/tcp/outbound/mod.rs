@@ -126,7 +126,7 @@ impl Shared {
         if let Err(error) = self.threads.spawn(self.thread_name(&format!("dial-{}", peer.id)), run) {
             peer.is_served.store(false, Ordering::SeqCst);
             peer.record_failure(
-                &ConnectionRefusal::Unanswered
+                &ConnectionRefusal::ConnectFailed
                     .error(format!("no thread can be started for it: {error}; raise the limit on threads")),
             );
         }

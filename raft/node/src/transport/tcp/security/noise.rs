@@ -28,7 +28,7 @@ use crate::{
     transport::tcp::{
         Role,
         connect_error::{ConnectError, Damaged},
-        hello::{ACCEPTED, CODE_OFFSET, LENGTH, Protection, SECRET_MAGIC, first_bytes, read_first_bytes},
+        hello::{ACCEPTED, CODE_OFFSET, LENGTH, SECRET_MAGIC, SecurityMode, first_bytes, read_first_bytes},
         sockets::SocketWithDeadline,
         statistics::ConnectionRefusal,
     },
@@ -77,7 +77,7 @@ impl NoiseCodec {
         let mut noise = noise.and_then(Builder::build_initiator).map_err(io::Error::other)?;
         noise.write_message(&[], &mut hello[HEADER_LENGTH..]).map_err(io::Error::other)?;
         socket.write_all(&hello)?;
-        let answer = read_first_bytes(socket, Protection::Secret)?;
+        let answer = read_first_bytes(socket, SecurityMode::Secret)?;
         if answer[CODE_OFFSET] != ACCEPTED {
             return Err(ConnectError::refused_by_peer(answer[CODE_OFFSET]));
         }
@@ -89,10 +89,10 @@ impl NoiseCodec {
     /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is encrypted
     /// with the keys of this connection, completes the proof.
     pub(crate) fn respond(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
-        let (hello, list) = (read_first_bytes(socket, Protection::Secret), secret.list.current());
+        let (hello, list) = (read_first_bytes(socket, SecurityMode::Secret), secret.list.current());
         let (mut noise, caller) =
             hello.and_then(|hello| check_caller(&list, &hello)).inspect_err(|error| {
-                if error.will_last() {
+                if error.is_permanent() {
                     // The caller speaks this protocol, but has another secret, protection or version. Tell it which.
                     let _told = socket.write_all(&first_bytes(SECRET_MAGIC, error.refusal().code()));
                 }

@@ -23,11 +23,11 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 /// The partly received snapshots, one for each group.
 #[derive(Default)]
 pub(crate) struct PartialSnapshots {
-    places: Mutex<BTreeMap<GroupId, Place>>,
+    slots: Mutex<BTreeMap<GroupId, Slot>>,
 }
 
 #[derive(Default)]
-struct Place {
+struct Slot {
     unfinished: Unfinished,
     /// The connection that receives the snapshot, or that received it last.
     socket: WeakSocket,
@@ -38,7 +38,7 @@ pub(crate) type Unfinished = Arc<Mutex<Option<SnapshotTransfer>>>;
 
 /// A partly received snapshot.
 pub(crate) struct SnapshotTransfer {
-    pub(crate) origin: Origin,
+    pub(crate) id: SnapshotId,
     pub(crate) spool: Spool,
     /// When the snapshot is dropped, unless its sender continues before.
     deadline: Deadline,
@@ -46,7 +46,7 @@ pub(crate) struct SnapshotTransfer {
 
 /// The identity of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Origin {
+pub(crate) struct SnapshotId {
     pub(crate) sender: NodeId,
     /// The last entry that the snapshot contains.
     pub(crate) last: EntryId,
@@ -58,21 +58,21 @@ impl PartialSnapshots {
     /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes the
     /// connection that received it before, so that the thread of that connection ends.
     pub(crate) fn enter(&self, group: GroupId, socket: &Socket) -> Unfinished {
-        let mut places = self.places.lock();
-        let place = places.entry(group).or_default();
-        place.socket.shut();
-        place.socket = socket.downgrade();
-        Arc::clone(&place.unfinished)
+        let mut slots = self.slots.lock();
+        let slot = slots.entry(group).or_default();
+        slot.socket.shut();
+        slot.socket = socket.downgrade();
+        Arc::clone(&slot.unfinished)
     }
 
     /// Removes the snapshots that no sender has continued in time. Dropping the result deletes their files.
     pub(crate) fn take_old(&self) -> Vec<Unfinished> {
         let mut old = Vec::new();
-        self.places.lock().retain(|_, place| {
-            let is_used = Arc::strong_count(&place.unfinished) > 1;
+        self.slots.lock().retain(|_, slot| {
+            let is_used = Arc::strong_count(&slot.unfinished) > 1;
             let is_recent = |arrival: &SnapshotTransfer| !arrival.deadline.has_passed();
-            let is_kept = is_used || place.unfinished.lock().as_ref().is_some_and(is_recent);
-            old.extend((!is_kept).then(|| Arc::clone(&place.unfinished)));
+            let is_kept = is_used || slot.unfinished.lock().as_ref().is_some_and(is_recent);
+            old.extend((!is_kept).then(|| Arc::clone(&slot.unfinished)));
             is_kept
         });
         old
@@ -81,7 +81,7 @@ impl PartialSnapshots {
 
 impl SnapshotTransfer {
     /// Creates a snapshot whose data is stored in `spool`.
-    pub(crate) fn new(origin: Origin, spool: Spool) -> Self {
-        Self { origin, spool, deadline: Deadline::after(RESUME_TIMEOUT) }
+    pub(crate) fn new(id: SnapshotId, spool: Spool) -> Self {
+        Self { id, spool, deadline: Deadline::after(RESUME_TIMEOUT) }
     }
 }

@@ -32,13 +32,13 @@ pub(crate) struct Spool {
 
 enum Contents {
     Memory { data: Vec<u8>, announced: usize },
-    File { file: BufWriter<File>, place: Place },
+    File { file: BufWriter<File>, temp: TempFile },
 }
 
 /// A file that is removed when it is dropped.
-pub(crate) struct Place(PathBuf);
+pub(crate) struct TempFile(PathBuf);
 
-impl Drop for Place {
+impl Drop for TempFile {
     fn drop(&mut self) {
         // This fails if the file no longer exists, which is fine. After any other error, the next start removes the
         // file.
@@ -60,7 +60,7 @@ impl Spools {
         let contents = if let Some(directory) = &self.directory {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let path = directory.join(format!("{number}{SUFFIX}"));
-            Contents::File { file: BufWriter::new(File::create(&path)?), place: Place(path) }
+            Contents::File { file: BufWriter::new(File::create(&path)?), temp: TempFile(path) }
         } else {
             let announced = usize::try_from(announced).map_err(|_| io::ErrorKind::OutOfMemory)?;
             Contents::Memory { data: Vec::new(), announced }
@@ -107,9 +107,9 @@ impl Spool {
     pub(crate) fn finish(self) -> io::Result<SnapshotData> {
         match self.contents {
             Contents::Memory { data, .. } => Ok(data.into()),
-            Contents::File { file, place } => {
+            Contents::File { file, temp } => {
                 file.into_inner().map_err(io::IntoInnerError::into_error)?;
-                Ok(SnapshotData::from_source(Spooled { place, whole: self.arrived }))
+                Ok(SnapshotData::from_source(Spooled { temp, whole: self.arrived }))
             }
         }
     }
@@ -117,7 +117,7 @@ impl Spool {
 
 /// A snapshot in a file.
 struct Spooled {
-    place: Place,
+    temp: TempFile,
     whole: Prefix,
 }
 
@@ -127,7 +127,7 @@ impl SnapshotSource for Spooled {
     }
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        let file = File::open(&self.place.0)?;
+        let file = File::open(&self.temp.0)?;
         Ok(Box::new(Checked { file, read: Prefix::default(), whole: self.whole }))
     }
 }

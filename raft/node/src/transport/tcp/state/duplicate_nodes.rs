@@ -29,7 +29,7 @@ pub(crate) struct DuplicateDetector {
 #[derive(Default)]
 struct Peer {
     /// The processes, latest first, and until when each is considered running.
-    duplicates: Vec<(u64, Deadline)>,
+    processes: Vec<(u64, Deadline)>,
     /// How often a process has returned after another one.
     returns: u32,
 }
@@ -53,16 +53,16 @@ impl DuplicateDetector {
 
 impl Peer {
     fn receive(&mut self, boot_id: u64, until: Deadline) -> bool {
-        self.duplicates.retain(|(other, until)| *other == boot_id || !until.has_passed());
-        if self.duplicates.iter().all(|(other, _)| *other == boot_id) {
+        self.processes.retain(|(other, until)| *other == boot_id || !until.has_passed());
+        if self.processes.iter().all(|(other, _)| *other == boot_id) {
             // There is only one process, or the other one was stopped.
             self.returns = 0;
         }
-        let before = self.duplicates.iter().position(|(other, _)| *other == boot_id);
+        let before = self.processes.iter().position(|(other, _)| *other == boot_id);
         self.returns += u32::from(before.is_some_and(|before| before > 0));
-        before.map(|before| self.duplicates.remove(before));
-        self.duplicates.insert(0, (boot_id, until));
-        self.duplicates.truncate(PROCESSES_MAX);
+        before.map(|before| self.processes.remove(before));
+        self.processes.insert(0, (boot_id, until));
+        self.processes.truncate(PROCESSES_MAX);
         self.returns >= RETURNS
     }
 }

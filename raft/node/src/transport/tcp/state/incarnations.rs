@@ -84,8 +84,8 @@ fn parse(text: &str) -> Option<BTreeMap<NodeId, u64>> {
     let (body, checksum) = text.strip_suffix('\n')?.rsplit_once('\n')?;
     let mut lines = body.lines();
     // Compare the text, because a parser would overlook the bit that turns a digit into a capital letter.
-    let is_whole = checksum == format!("{:08x}", crc32fast::hash(body.as_bytes()));
-    if !is_whole || lines.next()? != FORMAT {
+    let is_valid = checksum == format!("{:08x}", crc32fast::hash(body.as_bytes()));
+    if !is_valid || lines.next()? != FORMAT {
         return None;
     }
     let parse = |line: &str| {

@@ -17,54 +17,57 @@ use crate::{
 };
 
 /// The name of a group, and what is known about its id.
-pub(crate) struct Target {
+pub(crate) struct GroupRef {
     pub(crate) name: String,
-    lookup: Mutex<Lookup>,
+    state: Mutex<Resolution>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lookup {
+pub(super) enum Resolution {
     Unknown,
     Provisional(GroupId),
     Final(GroupId),
 }
 
-impl Target {
+impl GroupRef {
     pub(crate) fn new(name: impl Into<String>, id: Option<GroupId>) -> Arc<Self> {
-        Arc::new(Self { name: name.into(), lookup: Mutex::new(id.map_or(Lookup::Unknown, Lookup::Final)) })
+        Arc::new(Self {
+            name: name.into(),
+            state: Mutex::new(id.map_or(Resolution::Unknown, Resolution::Final)),
+        })
     }
 
     pub(crate) fn main() -> Arc<Self> {
         Self::new(MAIN_NAME, Some(GroupId::MAIN))
     }
 
-    pub(super) fn lookup(&self) -> Lookup {
-        *self.lookup.lock()
+    pub(super) fn resolution(&self) -> Resolution {
+        *self.state.lock()
     }
 
     pub(crate) fn id(&self) -> Option<GroupId> {
-        match self.lookup() {
-            Lookup::Unknown => None,
-            Lookup::Provisional(id) | Lookup::Final(id) => Some(id),
+        match self.resolution() {
+            Resolution::Unknown => None,
+            Resolution::Provisional(id) | Resolution::Final(id) => Some(id),
         }
     }
 
     /// Uses the id that a server has named, unless another one is in use.
     pub(crate) fn suggest(&self, id: GroupId) {
-        let mut lookup = self.lookup.lock();
-        if *lookup == Lookup::Unknown {
-            *lookup = Lookup::Provisional(id);
+        let mut state = self.state.lock();
+        if *state == Resolution::Unknown {
+            *state = Resolution::Provisional(id);
         }
     }
 
     /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its caller.
     pub(super) fn check(&self, id: GroupId, outcome: RpcResult) -> RpcResult {
-        let mut lookup = self.lookup.lock();
-        let is_in_use = *lookup == Lookup::Provisional(id);
+        let mut state = self.state.lock();
+        let is_in_use = *state == Resolution::Provisional(id);
         match outcome {
-            _ if *lookup == Lookup::Final(id) => {}
+            _ if *state == Resolution::Final(id) => {}
             Ok(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
-                *lookup = Lookup::Final(id);
+                *state = Resolution::Final(id);
             }
             // Another request has found out meanwhile that this group was removed.
             Ok(Response::Applied(_) | Response::Read { .. }) => {
@@ -72,7 +75,7 @@ impl Target {
             }
             Ok(Response::GroupRemoved) => {
                 if is_in_use {
-                    *lookup = Lookup::Unknown;
+                    *state = Resolution::Unknown;
                 }
                 // The next attempt looks the name up again.
                 return Err(CallError::unreachable());
@@ -92,7 +95,7 @@ mod tests {
     fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
         let removed = || Ok(Response::GroupRemoved);
         let served = || Ok(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
-        let (target, old, new) = (Target::new("orders", None), GroupId(1), GroupId(2));
+        let (target, old, new) = (GroupRef::new("orders", None), GroupId(1), GroupId(2));
         target.suggest(old);
         assert!(matches!(target.check(old, removed()), Err(CallError::Unreachable(_))));
         target.suggest(new);

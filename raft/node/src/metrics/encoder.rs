@@ -16,24 +16,24 @@ use crate::health::{Conditions, Kind, Severity};
 
 /// A source of metrics. It is called whenever a page is rendered.
 pub trait MetricSource: Send + Sync + 'static {
-    /// Writes the metrics to `page`. Names begin with `quorate_` or the name of your program, and end with the unit, if
+    /// Writes the metrics to `out`. Names begin with `quorate_` or the name of your program, and end with the unit, if
     /// there is one. Each name may appear only once on a page.
-    fn describe(&self, page: &mut Page<'_>);
+    fn collect(&self, out: &mut Encoder<'_>);
 }
 
 impl<S: MetricSource> MetricSource for Arc<S> {
-    fn describe(&self, page: &mut Page<'_>) {
-        S::describe(self, page);
+    fn collect(&self, out: &mut Encoder<'_>) {
+        S::collect(self, out);
     }
 }
 
-/// A page of metrics that is being rendered. All its metrics also have the label `node`.
-pub struct Page<'a> {
+/// Writes metrics to a page. All of them also have the label `node`.
+pub struct Encoder<'a> {
     encoder: DescriptorEncoder<'a>,
     result: fmt::Result,
 }
 
-impl<'a> Page<'a> {
+impl<'a> Encoder<'a> {
     pub(super) fn new(encoder: DescriptorEncoder<'a>) -> Self {
         Self { encoder, result: Ok(()) }
     }

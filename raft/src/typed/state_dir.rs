@@ -26,40 +26,40 @@ use crate::{
 
 /// The directory with the states of a server's replicas.
 #[derive(Clone)]
-pub struct States {
+pub struct StateDirs {
     pub(super) files: Arc<dyn FileSystem>,
     path: PathBuf,
 }
 
 /// The directory of one replica's state.
 #[derive(Clone)]
-pub struct Place {
-    pub(super) states: States,
+pub struct StateDir {
+    pub(super) states: StateDirs,
     group: GroupId,
     pub(super) path: PathBuf,
     /// A marker file. While it exists, the state in the directory is incomplete.
     unfinished: PathBuf,
 }
 
-/// An empty directory beside a [`Place`], which is removed when this is dropped.
+/// An empty directory beside a [`StateDir`], which is removed when this is dropped.
 pub(super) struct TemporaryDirectory {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) path: PathBuf,
 }
 
-impl States {
+impl StateDirs {
     /// Uses the directory at `path`, which need not exist yet.
     #[must_use]
     pub fn new(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         Self { files, path }
     }
 
-    /// Returns the place for the state of a replica.
+    /// Returns the directory for the state of a replica.
     #[must_use]
-    pub fn place(&self, group: GroupId, node: NodeId) -> Place {
+    pub fn dir(&self, group: GroupId, node: NodeId) -> StateDir {
         let path = self.path.join(format!("{}-{}", group.0, node.0));
         let unfinished = path.with_extension("unfinished");
-        Place { states: self.clone(), group, path, unfinished }
+        StateDir { states: self.clone(), group, path, unfinished }
     }
 
     /// Removes the states of all replicas of a group, except for the one at `kept`.
@@ -84,10 +84,10 @@ impl States {
     }
 }
 
-impl Place {
+impl StateDir {
     /// Creates the directory if it does not exist. If the state in it is not [finished](Self::finish), empties it.
     pub(super) fn enter(&self) -> io::Result<()> {
-        let Self { states: States { files, path }, group, .. } = self;
+        let Self { states: StateDirs { files, path }, group, .. } = self;
         files.create_directories(&self.path)?;
         // The log relies on the state in the directory, so the directory must survive a power failure.
         sync_directories_above(&**files, &self.path).map_err(|(_, error)| error)?;
