@@ -57,7 +57,11 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
         let main = |server: &ServerStatus| server.quorums.first().cloned();
         status.health.problems.is_empty() && status.servers.values().map(main).is_sorted_by(PartialEq::eq)
     });
-    print(format_args!("{done}. {}", settled.or_else(|_| admin.status())?.health))
+    match settled.or_else(|_| admin.status()) {
+        Ok(status) => print(format_args!("{done}. {}", status.health)),
+        // The operation has succeeded all the same.
+        Err(_) => print(done),
+    }
 }
 
 /// Describes what a command destroys, or returns `None` if it can be undone.

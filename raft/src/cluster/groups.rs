@@ -118,6 +118,7 @@ impl ClusterAgent {
         config: GroupConfig,
         state: S,
     ) -> Result<Arc<ReplicaSlot>, ServerError> {
+        let is_new = self.slot(group).is_none();
         let new = || Arc::new(ReplicaSlot::new(&self.context, group, name, config, state));
         let slot = Arc::clone(self.slots.write().entry(group).or_insert_with(new));
         if let Some(running) = slot.other_type_than::<S>() {
@@ -128,7 +129,10 @@ impl ClusterAgent {
         }
         self.context.versions.register(group, S::VERSION);
         if let Err(error) = self.reconcile_replica(group) {
-            self.slots.write().remove(&group);
+            // The handles of an earlier start still use the slot.
+            if is_new {
+                self.slots.write().remove(&group);
+            }
             return Err(match error {
                 ServerError::ProgramTooOld(reason) => {
                     ServerError::ProgramTooOld(format!("the group {name} does not start: {reason}"))

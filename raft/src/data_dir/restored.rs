@@ -142,13 +142,13 @@ impl RestoredCluster {
         let info = MemberInfo::of_initial_member(InitialMembers::single(NodeId(node), member), dir_id);
         let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
         let (files, failed) = (&*file_system(), RecoveryError::io("write to", &self.path));
-        IdentityFile { dir_id, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
-        files.remove(&self.path.join(MARKER)).map_err(&failed)?;
-        // Also sync the directory of the states outside the log, because no other step has made it durable.
+        // The states outside the log must be durable before the file that makes the directory usable.
         let states = self.path.join("states");
         if files.list(&states).is_ok() {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
+        IdentityFile { dir_id, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
+        files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         sync_directories_above(files, &self.path)
             .map_err(|(path, source)| RecoveryError::io("write to", &path)(source))?;
         Ok(info)

@@ -119,11 +119,13 @@ impl Repairer {
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
             let progress = self.repair(log, group, others, peers);
-            let has_failed_before = self.failed.remove(&group);
+            // A repair that takes two rounds may fail in each second one.
+            if progress.as_ref().is_ok_and(|progress| *progress != RepairState::Underway) {
+                self.failed.remove(&group);
+            }
             let progress = progress.unwrap_or_else(|error| {
-                self.failed.insert(group);
-                // The other server has probably changed its log since it answered. That is no reason for a warning.
-                if !has_failed_before {
+                // At the first failure, the other server has probably changed its log since it answered. That needs no warning.
+                if self.failed.insert(group) {
                     return RepairState::Underway;
                 }
                 let cause =

@@ -16,7 +16,7 @@ use peers::{
     log_replication::Workload,
     machine,
     machine::Machine,
-    
+
     report::Comparison,
 };
 use serde::Serialize;

@@ -49,6 +49,8 @@ impl Raft {
             leader.heartbeat_sent = now;
             leader.progress.iter_mut().for_each(|(_, progress)| progress.on_heartbeat_due());
             self.send_heartbeats();
+            // The only voter gets no answer that would complete this round.
+            self.finish_reads();
         }
     }
 

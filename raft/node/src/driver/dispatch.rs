@@ -76,10 +76,7 @@ impl Dispatch {
 
     /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced damaged entries.
     pub(crate) fn restore(&mut self, Snapshot { last, data, .. }: Snapshot, context: &Context) {
-        info!(
-            context.logger(),
-            "received a snapshot from the leader with the state up to entry {last}, restoring it"
-        );
+        info!(context.logger(), "restoring a snapshot with the state up to entry {last}");
         debug_assert!(last.index > self.last.index, "a snapshot moves the state machine forward");
         self.last = last;
         self.jobs.push(ApplyJob::Restore { last, data });

@@ -175,7 +175,8 @@ fn steps_to(membership: &Membership, voters: &[NodeId], learners: &[NodeId]) -> 
 }
 
 fn as_voter(membership: &Membership, node: NodeId) -> Option<ChangeStep> {
-    (!membership.voters.contains(node)).then_some(ChangeStep::AddVoter(node))
+    // In a joint configuration, an outgoing voter is about to lose its vote.
+    (!membership.voters.incoming.contains(node)).then_some(ChangeStep::AddVoter(node))
 }
 
 fn as_learner(membership: &Membership, node: NodeId) -> Option<ChangeStep> {

@@ -3,7 +3,11 @@
 //! Also helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
 //! command, and a leader hands its leadership to a replica that has got further.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use super::{Reconciler, pause, tick, when};
 use crate::{
@@ -12,7 +16,7 @@ use crate::{
     group::{GroupId, server_of},
     health::{Kind, raise},
     metadata::{GroupChange, MetadataCommand},
-    node::{FailureCause, Method},
+    node::{FailureCause, Method, internals::panic_message},
     protocol::AdminRequest,
     task::timeout,
     util::backoff::Backoff,
@@ -49,7 +53,11 @@ impl Reconciler {
     fn reconcile_group(&self, group: GroupId) -> bool {
         let cluster = &self.cluster;
         cluster.context.learn_skips(group);
-        let started = cluster.reconcile_replica(group).map_err(|error| error.to_string());
+        // This clones or opens the state of the user, which may panic.
+        let started = match catch_unwind(AssertUnwindSafe(|| cluster.reconcile_replica(group))) {
+            Ok(started) => started.map_err(|error| error.to_string()),
+            Err(payload) => Err(format!("its state has panicked: {}", panic_message(&*payload))),
+        };
         let Err(reason) =
             started.and_then(|()| cluster.delete_departed(group).map_err(|error| error.to_string()))
         else {

@@ -11,6 +11,8 @@ mod no_limit;
 mod raw_node;
 #[cfg(feature = "tls")]
 mod roles;
+#[cfg(target_os = "linux")]
+mod signals;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;

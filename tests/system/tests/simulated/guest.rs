@@ -97,3 +97,19 @@ fn failed_start_frees_the_port_and_the_directory() {
         start(Brittle(false)).unwrap();
     });
 }
+
+#[test]
+fn state_that_panics_when_its_replica_moves_here_is_reported() {
+    simulate_with_panics(|| {
+        let addresses = addresses::<2>();
+        let servers = cluster(&addresses);
+        let _groups = [0, 1]
+            .map(|at| servers[at].group("brittle").on(&addresses[..1]).start(Brittle(at == 1)).unwrap());
+        let _moving = servers[0].admin().group("brittle").replica(&addresses[0]).move_to(&addresses[1]);
+        wait_until("the server says why", || {
+            format!("{:?}", servers[1].server_status().conditions).contains("a bug")
+        });
+        // The thread that has tried to start the replica still holds the lock.
+        assert_contains(&start_error(server(&addresses[1])), "in use");
+    });
+}

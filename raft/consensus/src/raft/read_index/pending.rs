@@ -308,6 +308,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_only_voter_keeps_no_rounds_of_heartbeats() {
+        use crate::{Config, MemStorage, RawNode, StorageWriter as _, discard_logger};
+        let mut storage = MemStorage::with_voters([NodeId(1)]);
+        let config = Config { lease_reads: true, ..Config::new(NodeId(1), 1) };
+        let mut node = RawNode::new(config, storage.reader(), discard_logger()).unwrap();
+        for _ in 0..100 {
+            node.tick();
+            while node.has_ready() {
+                let ready = node.ready().unwrap();
+                storage.write(&ready).unwrap();
+                node.advance(ready);
+            }
+        }
+        assert_eq!(node.raft.role.as_leader().unwrap().reads.lease_rounds.len(), 0);
+    }
+
+    #[test]
     fn a_read_is_released_once_and_only_with_its_entry() {
         let mut reads =
             PendingReads { confirmed: [(LogIndex(5), ReadId(1))].into(), ..PendingReads::default() };

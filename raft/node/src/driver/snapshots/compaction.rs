@@ -138,7 +138,7 @@ impl Compaction {
     /// Makes the next snapshot due at once.
     pub(crate) fn force_snapshot(&mut self) {
         // The largest possible `after_bytes` means that the node never makes snapshots.
-        self.is_urgent = self.after_bytes < usize::MAX as u64;
+        self.is_urgent |= self.after_bytes < usize::MAX as u64;
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
@@ -271,6 +271,14 @@ mod tests {
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
         Compaction::new(after_bytes, 1, kept, kept)
+    }
+
+    #[test]
+    fn a_node_that_makes_no_snapshots_still_makes_the_one_that_discards_entries() {
+        let mut compaction = compaction(usize::MAX, LogIndex(0));
+        assert!(!compaction.discard_through(LogIndex(5), true));
+        compaction.force_snapshot();
+        assert!(compaction.take_due(LogIndex(5)));
     }
 
     #[test]

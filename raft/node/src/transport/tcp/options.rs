@@ -29,8 +29,8 @@ pub struct TcpOptions {
     /// may use three times its size in memory.
     pub max_message_bytes: usize,
 
-    /// The maximum size of the appends and proposals that wait for one peer, in bytes. Beyond that, or beyond 4,096 messages, the
-    /// oldest are dropped. All other messages have a second queue with the same limits. Default: 32 MiB.
+    /// The maximum size of the appends and proposals that wait for one peer, in bytes. Beyond that, the
+    /// oldest are dropped. All other messages have a second queue with the same limit. Default: 32 MiB.
     ///
     /// This should be larger than [`Config::max_inflight_bytes`](crate::consensus::Config::max_inflight_bytes). Otherwise, some of
     /// the messages that a leader is allowed to send may be dropped before they are sent.

@@ -1,7 +1,7 @@
 //! Changes of the members and of the leader.
 
 use quorate::{
-    consensus::{ChangeError, ConfChange, Membership},
+    consensus::{ChangeError, ChangeStep, ConfChange, Membership, Transition},
     node::{MembershipError, StartError},
 };
 
@@ -194,5 +194,22 @@ fn leader_transfers_its_leadership_when_it_is_stopped() {
             nodes.leader();
         });
         assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
+    });
+}
+
+#[test]
+fn voter_that_is_being_removed_can_be_added_again() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
+        let leader = nodes.handle(N1);
+        members(leader.add_voter(N3, TIMEOUT));
+        let removal = ConfChange::of(vec![ChangeStep::Remove(N3)], Transition::Implicit);
+        nodes.disk(N2).gate.close();
+        let _removed = leader.change_membership(removal);
+        wait_until("the configuration is joint", || leader.status().core.membership.voters.is_joint());
+        let added = spawn(move || leader.add_voter(N3, TIMEOUT));
+        sleep(MILLISECOND);
+        nodes.disk(N2).gate.open();
+        assert_eq!(added().applied(), Some(Membership::of_voters([N1, N2, N3])));
     });
 }

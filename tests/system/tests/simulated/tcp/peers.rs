@@ -27,7 +27,8 @@ fn messages_arrive_whole_and_in_order() {
 #[test]
 fn full_queue_drops_the_oldest_messages_and_reports_it() {
     simulate(|| {
-        const QUEUE_MESSAGES_MAX: u64 = 4_096;
+        // Each message counts as 128 bytes, in addition to its contents.
+        const QUEUE_MESSAGES_MAX: u64 = (1 << 20) / 128;
         let (one, two) = apart(TcpOptions { max_queue_bytes: 1 << 20, ..defaults() }, defaults());
         stall();
         wait_until("the queue is full", || {

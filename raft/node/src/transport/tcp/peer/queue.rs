@@ -12,11 +12,8 @@ use crate::{
     group::GroupId,
 };
 
-/// The maximum number of messages that wait in each lane. Beyond that, the oldest are dropped.
-const QUEUE_MESSAGES_MAX: usize = 4_096;
-
 /// The approximate size of a message in memory, without its entries.
-const OVERHEAD: usize = 64;
+const OVERHEAD: usize = 128;
 
 /// A message, and the group of its sender and its receiver.
 #[derive(Clone)]
@@ -51,7 +48,7 @@ impl Queue {
     pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Vec<Queued> {
         let lane = if queued.has_entries() { &mut self.entries } else { &mut self.control };
         let (bytes, mut dropped) = (queued.bytes(), Vec::new());
-        while (lane.waiting.len() >= QUEUE_MESSAGES_MAX || lane.bytes + bytes > max_bytes)
+        while lane.bytes + bytes > max_bytes
             && let Some(oldest) = lane.waiting.iter().position(|it| matches!(it, Queued::Message(_)))
         {
             dropped.extend(lane.remove(oldest));
