@@ -1,4 +1,4 @@
-//! Tests which entries are kept. `tests/nodes/server/recovery.rs` tests the rest with real servers.
+//! Tests which entries are kept. `tests/system/tests/simulated/recovery.rs` tests the rest with real servers.
 
 use std::path::PathBuf;
 

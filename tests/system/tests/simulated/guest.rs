@@ -1,6 +1,6 @@
 //! The library copes with closures and states of its user that deadlock, hang or panic.
 
-use std::{panic, time::Duration};
+use std::{cell::Cell, panic, time::Duration};
 
 use quorate::{Replicated, node::StopReason, server::ServerError, typed::CallError};
 use serde::{Deserialize, Serialize};
@@ -69,13 +69,17 @@ fn a_stop_takes_no_longer_if_the_groups_have_just_started() {
     simulate(|| stop_hanging_groups(Duration::ZERO));
 }
 
-/// A state whose `clone` panics if it contains `true`. A replica clones its initial state when it starts.
+/// A state whose `clone` panics if it contains `true`, or if all states do so. A replica clones its initial state when it starts.
 #[derive(Serialize, Deserialize)]
 struct Brittle(bool);
 
+thread_local! {
+static ALL_ARE_BRITTLE: Cell<bool> = const { Cell::new(false) };
+}
+
 impl Clone for Brittle {
     fn clone(&self) -> Self {
-        if self.0 { panic::resume_unwind(Box::new("a bug")) } else { Self(false) }
+        if self.0 || ALL_ARE_BRITTLE.get() { panic::resume_unwind(Box::new("a bug")) } else { Self(false) }
     }
 }
 
@@ -103,13 +107,14 @@ fn state_that_panics_when_its_replica_moves_here_is_reported() {
     simulate_with_panics(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
-        let _groups = [0, 1]
-            .map(|at| servers[at].group("brittle").on(&addresses[..1]).start(Brittle(at == 1)).unwrap());
-        let _moving = servers[0].admin().group("brittle").replica(&addresses[0]).move_to(&addresses[1]);
+        let _groups =
+            [0, 1].map(|at| servers[at].group("brittle").on(&addresses[..1]).start(Brittle(false)).unwrap());
+        ALL_ARE_BRITTLE.set(true);
+        let mut moving = servers[0].admin().group("brittle").replica(&addresses[0]).move_to(&addresses[1]);
         wait_until("the server says why", || {
             format!("{:?}", servers[1].server_status().conditions).contains("a bug")
         });
-        // The thread that has tried to start the replica still holds the lock.
-        assert_contains(&start_error(server(&addresses[1])), "in use");
+        ALL_ARE_BRITTLE.set(false);
+        moving.wait(TIMEOUT).unwrap();
     });
 }
