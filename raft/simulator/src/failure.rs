@@ -92,19 +92,21 @@ impl Failure {
         let seed = self.original.seed;
         match test_name() {
             Some(test) => {
-                format!("QUORATE_SEED={seed} cargo test {}{test}", example_flags().unwrap_or_default())
+                format!("QUORATE_SEED={seed} cargo test {}{test}", target_flags().unwrap_or_default())
             }
             None => format!("QUORATE_SEED={seed} {}", env::args().collect::<Vec<_>>().join(" ")),
         }
     }
 }
 
-/// Returns the flags that select this program, if it is an example. `cargo test` does not find all their tests otherwise.
-fn example_flags() -> Option<String> {
-    let program =
-        env::current_exe().ok().filter(|path| path.parent().is_some_and(|at| at.ends_with("examples")))?;
+/// Returns the flags that select this program. `cargo test` does not find the tests of all packages and examples otherwise.
+fn target_flags() -> Option<String> {
+    let (package, program) = (env::var("CARGO_PKG_NAME").ok()?, env::current_exe().ok()?);
+    if !program.parent()?.ends_with("examples") {
+        return Some(format!("-p {package} "));
+    }
     let (name, _hash) = program.file_name()?.to_str()?.rsplit_once('-')?;
-    Some(format!("-p {} --all-features --example {name} ", env::var("CARGO_PKG_NAME").ok()?))
+    Some(format!("-p {package} --all-features --example {name} "))
 }
 
 /// Returns the name of the current test, if this is one. The test runner names the thread of a test after it.

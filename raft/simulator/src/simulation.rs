@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(failure.violation.guarantee, "the workload's invariant");
         let text = failure.to_string();
         assert!(text.contains("is more than 100"), "{text}");
-        assert!(text.contains("QUORATE_SEED=3 cargo test simulation::"), "{text}");
+        assert!(text.contains("QUORATE_SEED=3 cargo test -p quorate-simulator simulation::"), "{text}");
         assert!(!failure.report.trace.records().is_empty());
     }
 

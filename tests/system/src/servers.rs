@@ -224,7 +224,7 @@ fn failed(id: u64, path: &Path) -> impl FnOnce(io::Error) -> ServersError {
 fn free_address() -> Result<String, ServersError> {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let width = PORTS.end - PORTS.start;
-    // Concurrent programs begin to search at ports that are far apart, because some of them need hundreds of addresses.
+    // Concurrent programs begin to search at ports that are far apart.
     // If one of them took an address that a server of another one has just left, their clusters would be mixed up.
     let begin = u64::from(std::process::id()) * 3701 % u64::from(width);
     let begin = u16::try_from(begin).unwrap_or_default();

@@ -11,6 +11,7 @@ use quorate::transport::tcp::SecretError;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 
 use super::*;
+use crate::support::endpoints::Hello;
 
 /// The reasons for a refusal.
 const WRONG_SECRET: u8 = 13;
@@ -21,10 +22,7 @@ const OF_NODES: [u8; 2] = [1, 3];
 
 /// Returns the hello of node 2 to node 1.
 fn hello(purpose: u8, cluster: u64) -> Vec<u8> {
-    let mut hello = [&b"quorate\n\0\x01"[..], &[purpose, 0]].concat();
-    hello.extend([cluster, 2, 7, 1, 1 << 52 | 3_000, 7].into_iter().flat_map(u64::to_be_bytes));
-    hello.extend(crc32fast::hash(&hello).to_be_bytes());
-    hello
+    Hello { word: purpose, cluster, incarnation: 7, life: 7, ..Hello::GOOD }.to_bytes()
 }
 
 /// Returns the pre-shared key and the servers' public key in the secret of an admin or a client.
