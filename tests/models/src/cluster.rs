@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, RwLock},
 };
 
+#[cfg(test)]
 use clap::ValueEnum as _;
 use quorate_consensus::{NodeId, StateRole};
 use stateright::{Model, Property};
@@ -64,7 +65,7 @@ struct Known {
 
 impl Cluster {
     /// Creates a cluster that begins with `start`, with these limits.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn new(start: Start, bounds: Bounds) -> Self {
         Self::with(start, bounds, None, true)
     }
@@ -77,7 +78,7 @@ impl Cluster {
 
     /// Creates the same cluster without merging: two nodes count as different if they have had different inputs, even
     /// if this is not visible.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn unmerged(start: Start, bounds: Bounds) -> Self {
         Self::with(start, bounds, None, false)
     }
@@ -89,7 +90,7 @@ impl Cluster {
     }
 
     /// Returns the command that repeats the exploration, and prints the schedule of a violation.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn command(&self) -> String {
         let start = self.start.to_possible_value().map(|value| value.get_name().to_owned());
         format!("cargo explore --from {} {}", start.unwrap_or_default(), self.bounds)
@@ -102,7 +103,7 @@ impl Cluster {
     }
 
     /// Describes everything that is visible of a state: the nodes, the messages on the network, and the limits.
-    #[must_use]
+    #[cfg(test)]
     pub(crate) fn describe(&self, state: &State) -> String {
         self.read(|known| {
             let views = state.nodes.map(|node| known.table.view(node).clone());

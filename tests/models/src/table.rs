@@ -110,12 +110,6 @@ impl Table {
         self.states.len()
     }
 
-    /// Returns whether no states are known.
-    #[must_use]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.states.is_empty()
-    }
-
     /// Returns the result of a step if it was done before.
     #[must_use]
     pub(crate) fn known_outcome(&self, node: NodeState, step: Step) -> Option<Arc<Outcome>> {

@@ -16,7 +16,6 @@ use peers::{
     log_replication::Workload,
     machine,
     machine::Machine,
-
     report::Comparison,
 };
 use serde::Serialize;
