@@ -18,7 +18,7 @@ pub(crate) struct MemberTable {
     next: u64,
     /// The servers by their node ids.
     members: BTreeMap<u64, Member>,
-    /// The node ids of the removed servers by their directory ids. If such a server returns, it is told that it was removed.
+    /// The node ids of the removed servers by their directory ids. If such a server returns, the others answer that it was removed.
     removed: BTreeMap<u64, u64>,
 }
 

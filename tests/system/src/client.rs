@@ -76,7 +76,7 @@ impl Worker {
         self.acknowledged
     }
 
-    /// Writes and reads these registers until it is told to stop, or gets an error that no healthy server returns. `now`
+    /// Writes and reads these registers until `stop` is set, or until an error that no healthy server returns. `now`
     /// returns the time of a clock that all clients share. Sets `has_written` when a write is acknowledged.
     pub(crate) fn work(
         &mut self,

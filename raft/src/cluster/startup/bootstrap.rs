@@ -13,7 +13,7 @@
 //!
 //! **This cannot create two clusters.** A cluster exists only if all of its directories are prepared for it, and each
 //! directory is prepared only once. So two clusters never have a directory in common. A server whose directory was emptied
-//! has a new directory id. The others no longer propose, because they are prepared, and this server is told to join.
+//! has a new directory id. The others no longer propose, because they are prepared, and they tell this server to join.
 //!
 //! **Servers can crash at any time.** A server that was prepared continues with the same members after its restart. If
 //! the cluster was created meanwhile, any member tells it so.

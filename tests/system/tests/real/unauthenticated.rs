@@ -209,7 +209,7 @@ fn there_are_no_more_connections_than_allowed() {
     drop(first);
 }
 
-/// Whoever reaches the address can invent as many ids as there are places.
+/// Without a secret, a stranger can invent enough node ids to use up all connections.
 #[test]
 fn known_peer_displaces_an_unknown_node() {
     // No connection times out.

@@ -149,7 +149,7 @@ fn i3_a_node_that_stops_tells_who_waits_for_what() {
 /// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever node
 /// becomes the next leader.
 #[test]
-fn i1_a_command_in_the_state_machines_hands_outlives_its_leaders_office() {
+fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
     let mut cluster = Cluster::new(1, &options());
     let mut command = cluster.propose(1, "a");
     cluster.nodes[0].write(&mut Outgoing::default());

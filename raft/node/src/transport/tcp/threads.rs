@@ -96,7 +96,7 @@ impl Threads {
             Err(payload) => payload,
         };
         self.panics.fetch_add(1, Ordering::Relaxed);
-        error!(self.logger, "a network thread has panicked, and continues: please report this"; "thread" => name,
+        error!(self.logger, "a network thread has panicked: please report this"; "thread" => name,
             "panic" => panic_message(&*payload));
         None
     }

@@ -15,7 +15,7 @@ fn more_than(seen: u64) -> impl Fn(&Words) -> Option<u64> + Send + Sync + 'stati
     move |words| words.counts.get("a").copied().filter(|count| *count > seen)
 }
 
-/// A read continues only while somebody waits for it.
+/// A read makes progress only while a thread waits for it.
 fn wait_in_thread(mut read: Pending<u64>) -> Task<Result<u64, CallError>> {
     os::spawn("reader", move || read.wait(TIMEOUT))
 }
@@ -56,7 +56,7 @@ fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
         for change in 1..=CHANGES {
             assert_eq!(client.call(add("a")), Ok(change));
             if change % 20 == 0 {
-                // A reader that waits on a server that stops is told so.
+                // A waiting reader gets an error when its server stops.
                 let at = leader(&servers);
                 let reader = wait_in_thread(servers[at].wait_until_async(more_than(CHANGES)));
                 sleep(100 * MILLISECOND);

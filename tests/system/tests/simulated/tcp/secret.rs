@@ -60,7 +60,7 @@ fn stranger_who_sends_random_bytes_learns_nothing() {
             let length = random.random_range(64..300);
             bytes.resize_with(length, || random.random());
             let said = until_closed(stranger(&endpoint, &bytes));
-            // It is told at most that it needs the secret.
+            // The server answers at most that a secret is needed.
             assert!(said.len() <= 64 && said.iter().skip(11).all(|byte| *byte == 0), "{said:?}");
         }
         let said = until_closed(stranger(&endpoint, &Hello::GOOD.to_bytes()));
