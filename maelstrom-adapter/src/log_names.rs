@@ -113,9 +113,9 @@ mod tests {
     #[test]
     fn pairs_are_passed_on_in_their_order_with_names() {
         /// A drain that keeps the messages.
-        struct DataDir(Arc<Mutex<Vec<String>>>);
+        struct Recorder(Arc<Mutex<Vec<String>>>);
 
-        impl Drain for DataDir {
+        impl Drain for Recorder {
             type Ok = ();
             type Err = Never;
 
@@ -130,7 +130,7 @@ mod tests {
         }
 
         let kept = Arc::default();
-        let logger = Logger::root(DataDir(Arc::clone(&kept)), o!("seed" => 1));
+        let logger = Logger::root(Recorder(Arc::clone(&kept)), o!("seed" => 1));
         let log = |logger: &Logger| info!(logger, "{} is gone", "n2"; "peer" => "n4", "term" => 2);
         log(&logger.new(o!("node" => "n3")));
         log(&with_names(logger, &names()).new(o!("node" => "n3")));

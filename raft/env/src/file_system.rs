@@ -58,11 +58,7 @@ pub trait FileSystem: Send + Sync + 'static {
     /// of the operating system.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
 
-    /// Renames a file. An existing file with the new name is replaced.
-    ///
-    /// The log only renames files within their directory. A server also moves damaged files and directories into
-    /// another directory on the same disk, where there is nothing with the same name. After a crash, each of them has
-    /// either its old or its new place.
+    /// Renames a file within its directory. An existing file with the new name is replaced.
     ///
     /// # Errors
     /// Returns the error of the operating system.

@@ -76,7 +76,8 @@ impl DiskReader {
         if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index)) {
             let segment = Arc::clone(segment);
             drop(state);
-            self.read_single(&segment, EntryId { term, index }, position);
+            // After a shortage, the entry counts as it did before.
+            let _read = self.read_single(&segment, EntryId { term, index }, position);
         }
     }
 
@@ -91,10 +92,12 @@ impl DiskReader {
             }
             let rest = range.entries.iter().skip(entries.len() - before);
             let mut rest = rest.map(|(id, position)| self.read_single(&range.segment, *id, *position));
-            entries.extend(rest.by_ref().map_while(|entry| entry));
+            while let Some(Some(entry)) = rest.next().transpose()? {
+                entries.push(entry);
+            }
             if entries.len() < before + range.entries.len() {
                 // A bad page damages several entries. Find all of them, so that they are repaired together.
-                rest.find(Option::is_some);
+                rest.find(|read| !matches!(read, Ok(None)));
                 break;
             }
         }
@@ -104,21 +107,24 @@ impl DiskReader {
         Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
     }
 
-    /// Reads one entry, and records whether it is damaged.
+    /// Reads one entry, and records whether it is damaged. Fails only because of a shortage, which says nothing about that.
     pub(super) fn read_single(
         &self,
         segment: &Arc<Segment>,
         id: EntryId,
         position: Position,
-    ) -> Option<Entry> {
+    ) -> io::Result<Option<Entry>> {
         let (range, mut entries) =
             (ReadRange { segment: Arc::clone(segment), entries: vec![(id, position)] }, Vec::new());
-        let is_readable = range.read(self.group.id, &mut entries).is_ok();
+        let is_readable = match range.read(self.group.id, &mut entries) {
+            Err(error) if is_exhausted(&error) => return Err(error),
+            read => read.is_ok(),
+        };
         if self.group.state.write().set_readable(id.index, (segment, position), is_readable) {
             segment.is_suspect.store(true, Ordering::Release);
             self.shared.may_be_damaged.store(true, Ordering::Release);
         }
-        entries.pop()
+        Ok(entries.pop())
     }
 }
 

@@ -134,8 +134,9 @@ impl DiskLog {
         let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
         drop(writer);
         segment.file.evict(0, end);
-        let (walk, offset) =
-            (Walk::new(&segment, Some(end), OnDamage::Repair)?, segment.zones().first_write().data);
+        let walk = Walk::new(&segment, Some(end), OnDamage::Repair);
+        let walk = walk.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
+        let offset = segment.zones().first_write().data;
         Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
     }
 
@@ -201,7 +202,7 @@ impl DiskLog {
         let read = |index| {
             places
                 .get(&LogIndex(index))
-                .and_then(|(segment, id, position)| group.read_single(segment, *id, *position))
+                .and_then(|(segment, id, position)| group.read_single(segment, *id, *position).ok()?)
         };
         (first.0..=last.0).map(read).collect()
     }

@@ -192,14 +192,12 @@ impl ClusterAgent {
     /// Proposes commands to the metadata, which are applied in this order. Returns their replies.
     pub(crate) async fn propose(&self, commands: &[MetadataCommand]) -> Outcome<Vec<MetadataReply>> {
         let reply = |response| match response {
-            SessionResponse::Applied(Reply::User(reply)) => {
-                codec::decode(&reply).unwrap_or(MetadataReply::Done)
-            }
-            _ => MetadataReply::Done,
+            SessionResponse::Applied(Reply::User(reply)) => codec::decode(&reply).ok(),
+            _ => None,
         };
         let commands = commands.iter().map(MetadataCommand::encode).collect();
         let ticket = self.metadata_replica.node.propose_batch(commands, None, Outcomes::all);
-        ticket.await.map(|responses| responses.into_iter().map(reply).collect())
+        ticket.await.map(|responses| responses.into_iter().map_while(reply).collect())
     }
 
     /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known. This is safe

@@ -261,8 +261,8 @@ impl PlacementTable {
         let Some(placement) = self.groups.get(&group) else { return GroupReply::NoGroup };
         match (placement.has_voter_on(old), placement.has_voter_on(new)) {
             // An earlier command has already done it.
-            (false, true) => return GroupReply::Done,
-            (false, false) => return GroupReply::NoReplica(old),
+            (false, true) if placement.has_had_replica_on(NodeId(old)) => return GroupReply::Done,
+            (false, _) => return GroupReply::NoReplica(old),
             (true, true) => return GroupReply::HasReplica(new),
             (true, false) if !servers.contains(&new) => return GroupReply::NoServer(new),
             (true, false) => {}

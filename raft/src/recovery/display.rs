@@ -55,7 +55,7 @@ impl DataDirReport {
         match (damage.is_empty(), held.has_lost_entries()) {
             (false, _) => format!("damaged: {}", damage.join(", ")),
             (true, true) => "has lost entries".to_owned(),
-            (true, false) => "whole".to_owned(),
+            (true, false) => "intact".to_owned(),
         }
     }
 }

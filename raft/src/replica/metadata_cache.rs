@@ -35,7 +35,7 @@ pub(crate) trait Peers: Send + Sync {
     /// Refuses messages from a node that was removed from the cluster.
     fn refuse_peer(&self, node: NodeId);
     /// Records that this cluster was restored from `cluster`, whose servers are told so when they connect.
-    fn supersede(&self, cluster: u64);
+    fn add_predecessor(&self, cluster: u64);
 }
 
 impl Peers for TcpTransport {
@@ -47,8 +47,8 @@ impl Peers for TcpTransport {
         self.refuse_peer(node);
     }
 
-    fn supersede(&self, cluster: u64) {
-        self.supersede(cluster);
+    fn add_predecessor(&self, cluster: u64) {
+        self.add_predecessor(cluster);
     }
 }
 
@@ -160,7 +160,9 @@ impl MetadataCache {
             self.book.lock().remove(&node);
             self.peers.iter().for_each(|peers| peers.refuse_peer(node));
         }
-        self.peers.iter().for_each(|peers| predecessors.iter().for_each(|cluster| peers.supersede(*cluster)));
+        self.peers
+            .iter()
+            .for_each(|peers| predecessors.iter().for_each(|cluster| peers.add_predecessor(*cluster)));
     }
 
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
@@ -259,7 +261,7 @@ mod tests {
             self.0.lock().insert(node, address.to_owned());
         }
         fn refuse_peer(&self, _: NodeId) {}
-        fn supersede(&self, _: u64) {}
+        fn add_predecessor(&self, _: u64) {}
     }
 
     impl Addresses {

@@ -4,6 +4,7 @@ use std::{
     any::TypeId,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use super::{
@@ -16,7 +17,7 @@ use super::{
 use crate::{
     consensus::{Membership, Storage as _, StorageWriter as _},
     env::{
-        self,
+        self, Instant,
         sync::{Mutex, RwLock},
     },
     error::ServerError,
@@ -25,6 +26,9 @@ use crate::{
     node::{Component, Node, StartError, StateError, StopReason},
     typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
+
+/// How long the end of a slot waits for a replica that is starting.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One group on this server.
 pub(crate) struct ReplicaSlot {
@@ -148,7 +152,14 @@ impl ReplicaSlot {
         }
         context.versions.register(self.group, self.known_version());
         context.learn_skips(self.group);
-        let owner = match self.start_node(runner, &resources, &spec) {
+        // This clones or opens the state of the user, which may panic.
+        let started = catch_unwind(AssertUnwindSafe(|| self.start_node(runner, &resources, &spec)));
+        let panicked = |payload: Box<_>| {
+            Err(ServerError::Stopped(StopReason::panicked(Component::StateMachine, &*payload)))
+        };
+        let owner = match started.unwrap_or_else(panicked) {
+            // The slot has ended while the start was slow.
+            Ok(_) if self.ended().is_some() => return Ok(()),
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
@@ -184,37 +195,35 @@ impl ReplicaSlot {
     /// running.
     ///
     /// # Errors
-    /// If it does not start again. After a panic, or if its state hangs, it never does in this process.
+    /// If it does not start again. If its state hangs, it never does in this process.
     pub(crate) fn restart<T>(&self, meanwhile: impl FnOnce() -> T) -> Result<Option<T>, StopReason> {
         debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
         let mut runner = self.runner.lock();
         if runner.node.is_none() {
             return Ok(None);
         }
-        let give_up = |reason| {
-            self.end.get_or_init(|| CallError::STOPPED);
-            Err(reason)
-        };
+
         if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, true) {
             // The old state may still write to its directory.
-            return give_up(hung);
+            self.end.get_or_init(|| CallError::STOPPED);
+            return Err(hung);
         }
         runner.is_restarting = true;
         // The server must be able to stop meanwhile.
         drop(runner);
         let result = meanwhile();
         self.runner.lock().is_restarting = false;
-        match catch_unwind(AssertUnwindSafe(|| self.reconcile())) {
-            Ok(Ok(())) => Ok(Some(result)),
-            Ok(Err(ServerError::Node(error))) => Err(error.into()),
-            Ok(Err(error)) => Err(StateError::new(error).into()),
-            Err(payload) => give_up(StopReason::panicked(Component::StateMachine, &*payload)),
+        match self.reconcile() {
+            Ok(()) => Ok(Some(result)),
+            Err(ServerError::Stopped(reason)) => Err(reason),
+            Err(ServerError::Node(error)) => Err(error.into()),
+            Err(error) => Err(StateError::new(error).into()),
         }
     }
 
-    /// Returns whether a [restart](Self::restart) is in progress, which may still use the server's directory.
+    /// Returns whether a start or a [restart](Self::restart) is in progress, which may still use the server's directory.
     pub(crate) fn is_restarting(&self) -> bool {
-        self.runner.lock().is_restarting
+        self.runner.try_lock().is_none_or(|runner| runner.is_restarting)
     }
 
     /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
@@ -230,7 +239,17 @@ impl ReplicaSlot {
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
     pub(crate) fn end(&self, reason: CallError, waits: bool) -> Result<(), StopReason> {
         self.end.get_or_init(|| reason);
-        self.stop(&mut self.runner.lock(), waits)
+        // Another thread may hang while it starts the replica.
+        let begin = Instant::now();
+        loop {
+            if let Some(mut runner) = self.runner.try_lock() {
+                return self.stop(&mut runner, waits);
+            }
+            if !waits || begin.elapsed() >= START_TIMEOUT {
+                return Err(StopReason::Hung(Component::StateMachine));
+            }
+            env::thread::sleep(Duration::from_millis(5));
+        }
     }
 
     fn stop(&self, runner: &mut Runner, waits: bool) -> Result<(), StopReason> {

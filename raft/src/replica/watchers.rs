@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::{
-    env::sync::Mutex,
+    env::{Instant, sync::Mutex},
     node::{Outcome, Ticket, internals::Completion},
     task::{Sleep, sleep},
 };
@@ -31,6 +31,8 @@ const SWEEP_AFTER: usize = 64;
 pub(crate) struct Watchers {
     /// Each reader is completed with the delay before its next check, which grows with the number of readers.
     readers: Mutex<Readers>,
+    /// The time at which the last of the notified readers has its turn.
+    last_turn: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -72,9 +74,12 @@ impl Watchers {
             return;
         }
         let readers = u32::try_from(waiting.len()).unwrap_or(u32::MAX);
-        let more = DELAY_PER_READER.saturating_mul(readers);
+        // These readers have their turn after those of earlier batches.
+        let now = Instant::now();
+        let turn = self.last_turn.map_or(now, |last| last.max(now)) + DELAY_PER_READER * readers;
+        self.last_turn = Some(turn);
         // Notify all readers before waking any of them, so that a thread that serves many readers is woken only once.
-        let notify = |reader: Completion<Duration>| reader.fill(Outcome::Applied(more));
+        let notify = |reader: Completion<Duration>| reader.fill(Outcome::Applied(turn - now));
         drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
     }
 
@@ -99,6 +104,19 @@ mod tests {
         let (reader, change) = Completion::ticket();
         watchers.add(reader);
         change
+    }
+
+    /// Under a steady load, each batch finds only a few of the readers waiting.
+    #[test]
+    fn readers_of_different_batches_share_the_rate() {
+        let (mut watchers, begin) = (Watchers::default(), Instant::now());
+        let notify = |_| {
+            let change = add(&watchers);
+            watchers.notify();
+            change.wait(Duration::ZERO).unwrap().applied().unwrap()
+        };
+        let last = (0..10_000).map(notify).last().unwrap();
+        assert!(begin.elapsed() + last >= 10_000 * DELAY_PER_READER, "{last:?}");
     }
 
     /// For example, clients repeat their request every two seconds while nothing changes.

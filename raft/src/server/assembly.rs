@@ -19,7 +19,7 @@ use crate::{
     log::{DiskLog, internals::OnDamage},
     logging,
     metadata::MemberInfo,
-    node::{Host, StopReason, internals::Completion},
+    node::{Component, Host, StopReason, internals::Completion},
     repair::{Repairer, Scrubber},
     replica::{
         Digests, Failures, GroupConfig, MetadataCache, NodeResources, Replica, ReplicaSlot, ServerContext,
@@ -28,15 +28,15 @@ use crate::{
     rpc::{AdmissionControl, RpcServer, RpcService},
     transport::tcp::{Identity, TcpError, TcpTransport},
     typed::{State, StateDirs},
-    util::resource_errors::is_exhausted,
+    util::{latch::Latch, resource_errors::is_exhausted},
 };
 
 /// The default for the maximum number of clients, if the process may open enough files.
 const CLIENTS_MAX: usize = 16_384;
 
-/// How long a server that stops waits for each thread of the watchdog, and for the thread that repairs the log.
+/// How long a server that stops waits for each thread of the watchdog, and for the other threads that use the disk.
 const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-const REPAIRS_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const DISK_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that belongs to a cluster, but is not running yet.
 pub(super) struct StartingServer {
@@ -56,7 +56,7 @@ pub(super) struct Threads {
     cluster: Arc<ClusterAgent>,
 
     rpc: Option<Arc<RpcServer>>,
-    reconciler: Option<(Completion<()>, env::thread::JoinHandle<()>)>,
+    reconciler: Option<(Completion<()>, Latch)>,
     repairs: Workers,
     watchdog: Workers,
 }
@@ -72,15 +72,15 @@ impl Threads {
         drop(running);
         let stopped = self.cluster.stop_replicas();
         self.rpc.take().iter().for_each(|rpc| rpc.flush());
-        // The rest of the server must stop even if the reconciler has panicked.
-        let _panicked = reconciler.map(env::thread::JoinHandle::join);
+        // It hangs if the disk does, and then it keeps the directory locked.
+        let has_ended = reconciler.is_none_or(|ended| ended.wait(DISK_STOP_TIMEOUT));
         // The transport and the service refer to each other, so dropping them is not enough.
         self.cluster.context.transport.iter().for_each(TcpTransport::stop);
         self.cluster.pool.close();
         self.cluster.await_restarts();
-        self.repairs.stop(REPAIRS_STOP_TIMEOUT);
+        self.repairs.stop(DISK_STOP_TIMEOUT);
         logging::flush();
-        stopped
+        stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })
     }
 }
 

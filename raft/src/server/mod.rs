@@ -1,47 +1,7 @@
 //! A replicated state on several machines, with everything that it needs: a durable log, a network, sessions and
 //! membership.
 //!
-//! ```no_run
-//! use std::collections::VecDeque;
-//!
-//! use quorate::{Replicated, Server};
-//! use serde::{Deserialize, Serialize};
-//!
-//! #[derive(Clone, Default, Serialize, Deserialize)]
-//! struct Queue(VecDeque<String>);
-//!
-//! #[derive(Serialize, Deserialize)]
-//! enum Command {
-//!     Add(String),
-//!     Take,
-//! }
-//!
-//! impl Replicated for Queue {
-//!     type Command = Command;
-//!     type Reply = Option<String>;
-//!
-//!     fn apply(&mut self, command: Command) -> Option<String> {
-//!         match command {
-//!             Command::Add(job) => self.0.push_back(job),
-//!             Command::Take => return self.0.pop_front(),
-//!         }
-//!         None
-//!     }
-//! }
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let server = Server::open("data/1")
-//!     .listen("10.0.0.1:7000")
-//!     .secret_file("cluster.secret")?
-//!     .cluster(["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"]) // the same line on all three
-//!     .start(Queue::default())?;
-//!
-//! server.call(Command::Add("paint the fence".into()))?; // takes effect once, whichever server leads
-//! let waiting = server.read(|queue| queue.0.len())?; // knows every command that was answered before
-//! # drop(waiting);
-//! # Ok(())
-//! # }
-//! ```
+//! The [first page](crate) has a complete program.
 //!
 //! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a network, client sessions and a table of the
 //! servers. You do not need to assign ids to the servers. They create a cluster together, and store each other's
@@ -259,7 +219,7 @@ impl<R: State> Server<R> {
     /// It is possible to call this while another thread [waits](Self::wait).
     ///
     /// # Errors
-    /// [`StopReason`] if the server had already stopped by itself, or if the state of a group [hangs](StopReason::Hung).
+    /// [`StopReason`] if the server had already stopped by itself, or if the disk or the state of a group [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
         // If another thread is stopping the server, then it waits for the closure that calls this.
         let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };

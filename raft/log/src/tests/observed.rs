@@ -30,7 +30,8 @@ struct Observations {
     free_bytes: Option<u64>,
     /// The name of a file, and the number of a page in it.
     unreadable: Option<(OsString, u64)>,
-    are_reads_failing: bool,
+    /// The errors of the next reads. The last one stays.
+    read_errors: Vec<io::ErrorKind>,
 }
 
 struct Failure {
@@ -71,9 +72,9 @@ impl Observed {
         self.inner.lock().unreadable = Some((name.to_owned(), page));
     }
 
-    /// Makes all reads fail, or work again.
-    pub(crate) fn fail_reads(&self, are_failing: bool) {
-        self.inner.lock().are_reads_failing = are_failing;
+    /// Makes the next reads fail with these errors, and all later ones with the last. Without any, reads work again.
+    pub(crate) fn fail_reads(&self, errors: &[io::ErrorKind]) {
+        self.inner.lock().read_errors = errors.to_vec();
     }
 
     /// Returns how many files were opened.
@@ -180,7 +181,11 @@ impl ObservedFile {
 
 impl File for ObservedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        if self.unreadable_bytes(offset, buffer.len()) > 0 || self.observed.inner.lock().are_reads_failing {
+        match &mut self.observed.inner.lock().read_errors {
+            errors if errors.len() > 1 => return Err(errors.remove(0).into()),
+            errors => errors.first().map_or(Ok(()), |last| Err(*last))?,
+        }
+        if self.unreadable_bytes(offset, buffer.len()) > 0 {
             return Err(io::Error::other("bad sector"));
         }
         self.file.read_at(buffer, offset)

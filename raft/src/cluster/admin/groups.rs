@@ -6,13 +6,12 @@ use super::{
     OPERATION_TIMEOUT,
     balance::{LedGroup, balance},
     move_blocker,
-    preflight::{GRACE_PERIOD, check_healthy},
+    preflight::check_healthy,
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, Unhealthy, VoterHealth, refused},
     cluster::{ClusterAgent, RESPONSE_TIMEOUT, reconciler::desired_members},
     consensus::{NodeId, TransferError},
-    env::Instant,
     group::{GroupId, server_of},
     metadata::{GroupChange, GroupReply, Member, MetadataCommand},
     node::{Outcome, RefusalReason},
@@ -74,26 +73,28 @@ impl ClusterAgent {
         }
         let (name, consequence) =
             (self.name_of(group), format!("{server} cannot lead, because it is not healthy"));
-        self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
-        self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
-        self.transfer_leader(group, server)
+        let attempt = || {
+            self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
+            self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
+            blocked_on.set(format!("{server} must receive the end of the log, and win an election"));
+            self.transfer_leader(group, server)
+        };
+        // If that takes long, the server may no longer be healthy.
+        self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))
     }
 
-    /// Transfers the group's leadership to its replica on `server`, which was healthy a moment ago.
+    /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was healthy a moment ago.
     fn transfer_leader(&self, group: GroupId, server: NodeId) -> Result<(), AdminError> {
-        let (mut seen_running, mut redirect) = (Instant::now(), None);
-        self.retry(OPERATION_TIMEOUT, |_| {
+        let mut redirect = None;
+        self.retry(RESPONSE_TIMEOUT, |_| {
             let to = match self.desired_replica(group, server) {
                 Ok(to) => to,
                 Err(error) => return Some(Err(error)),
             };
             // A leader refuses commands at the end of an attempt, so make none that cannot succeed.
             if !block_on(self.is_running(group, to)) {
-                let error =
-                    format!("{server} does not answer, or does not run the group: choose another server");
-                return (seen_running.elapsed() >= GRACE_PERIOD).then(|| refused(error));
+                return None;
             }
-            seen_running = Instant::now();
             // A replica that does not lead names the leader.
             let request = PeerRequest::TransferLeader { group, to };
             let first = if self.running_replica(group).is_some() { self.context.server } else { to };

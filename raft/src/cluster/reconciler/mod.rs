@@ -44,7 +44,10 @@ use crate::{
     health::{Conditions, Kind, raise},
     node::{StopReason, Ticket, internals::Completion},
     task::{BoxFuture, block_on_timeout, join_all, until},
-    util::backoff::Backoff,
+    util::{
+        backoff::Backoff,
+        latch::{Latch, LatchGuard},
+    },
 };
 
 /// The interval at which the reconciler checks whether there is work to do.
@@ -64,20 +67,23 @@ impl ClusterAgent {
     /// Starts the reconciler of the server at `address`. It owns the server's directory until it ends. `seeds` are
     /// the addresses of servers that the program has given.
     ///
-    /// The thread ends when the returned completion is dropped.
+    /// The thread ends when the returned completion is dropped, and the latch tells when it has.
     pub(crate) fn start_reconciler(
         self: &Arc<Self>,
         directory: DataDir,
         address: String,
         seeds: Vec<String>,
         join_timeout: Duration,
-    ) -> io::Result<(Completion<()>, thread::JoinHandle<()>)> {
-        let (stop, stopped) = Completion::ticket();
+    ) -> io::Result<(Completion<()>, Latch)> {
+        let ((stop, stopped), (alive, ended)) = (Completion::ticket(), LatchGuard::new());
         let logger = self.context.logger.new(o!("node" => self.context.server.to_string()));
         let conditions = self.context.conditions.with_logger(logger);
         let reconciler = Reconciler { cluster: Arc::clone(self), address, conditions };
-        let run = move || reconciler.run(directory, &seeds, join_timeout, stopped);
-        Ok((stop, thread::spawn("quorate-reconciler", run)?))
+        let run = move || {
+            reconciler.run(directory, &seeds, join_timeout, stopped);
+            drop((reconciler, alive));
+        };
+        thread::spawn("quorate-reconciler", run).map(|_| (stop, ended))
     }
 }
 

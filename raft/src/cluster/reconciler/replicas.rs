@@ -3,20 +3,17 @@
 //! Also helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
 //! command, and a leader hands its leadership to a replica that has got further.
 
-use std::{
-    collections::BTreeSet,
-    panic::{AssertUnwindSafe, catch_unwind},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{Reconciler, pause, tick, when};
 use crate::{
     admin::ReplicaStatus,
     cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    env::Instant,
     group::{GroupId, server_of},
     health::{Kind, raise},
     metadata::{GroupChange, MetadataCommand},
-    node::{FailureCause, Method, internals::panic_message},
+    node::{FailureCause, Method},
     protocol::AdminRequest,
     task::timeout,
     util::backoff::Backoff,
@@ -24,6 +21,9 @@ use crate::{
 
 /// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// The time after which a replica is tried again that could not be started or deleted.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Reconciler {
     /// Makes the replicas on this server match the placement table.
@@ -34,11 +34,16 @@ impl Reconciler {
         // Groups may have been removed while this server was down.
         let stored = context.log().and_then(|log| log.groups().ok());
         let (mut due, mut has_removed) = (BTreeSet::from_iter(stored.unwrap_or_default()), true);
+        let (mut failed, mut retried) = (BTreeSet::new(), Instant::now());
         loop {
             due.extend(context.metadata.take_changed());
+            if retried.elapsed() >= RETRY_INTERVAL {
+                due.append(&mut failed);
+                retried = Instant::now();
+            }
             has_removed |= due.iter().any(|group| context.metadata.read().groups.was_removed(*group));
-            due.retain(|group| !self.reconcile_group(*group));
-            if due.is_empty() {
+            failed.extend(std::mem::take(&mut due).into_iter().filter(|group| !self.reconcile_group(*group)));
+            if failed.is_empty() {
                 context.conditions.clear(Kind::ReplicaNotReconciled);
             }
             if std::mem::take(&mut has_removed) {
@@ -53,11 +58,7 @@ impl Reconciler {
     fn reconcile_group(&self, group: GroupId) -> bool {
         let cluster = &self.cluster;
         cluster.context.learn_skips(group);
-        // This clones or opens the state of the user, which may panic.
-        let started = match catch_unwind(AssertUnwindSafe(|| cluster.reconcile_replica(group))) {
-            Ok(started) => started.map_err(|error| error.to_string()),
-            Err(payload) => Err(format!("its state has panicked: {}", panic_message(&*payload))),
-        };
+        let started = cluster.reconcile_replica(group).map_err(|error| error.to_string());
         let Err(reason) =
             started.and_then(|()| cluster.delete_departed(group).map_err(|error| error.to_string()))
         else {

@@ -134,6 +134,11 @@ impl Placement {
         Some(replica_on(server, departed.saturating_sub(1)))
     }
 
+    /// Returns whether the group has a replica on this server, or ever had one.
+    pub(super) fn has_had_replica_on(&self, server: NodeId) -> bool {
+        self.replica_on(server).is_some() || self.departed.contains_key(&server.0)
+    }
+
     /// Returns whether the replica on this server is a desired voter.
     pub(crate) fn has_voter_on(&self, server: u64) -> bool {
         self.members.iter().any(|node| server_of(*node).0 == server)

@@ -111,6 +111,7 @@ fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_a
     assert_eq!(change(4, 3).1.members, [1, 2, 3].map(NodeId));
     change(3, 4);
     assert_eq!(change(3, 9).0, GroupReply::NoReplica(3));
+    assert_eq!(change(9, 4).0, GroupReply::NoReplica(9), "this repeats no earlier move");
     assert_eq!(change(1, 2).0, GroupReply::HasReplica(2));
     assert_eq!(change(1, 9).0, GroupReply::NoServer(9));
 

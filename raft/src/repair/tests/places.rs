@@ -6,7 +6,10 @@ use std::{
 };
 
 use super::*;
-use crate::{consensus::Term, repair::Scrubber};
+use crate::{
+    consensus::{StorageError, Term},
+    repair::Scrubber,
+};
 
 pub(super) const OTHER: GroupId = GroupId(1);
 
@@ -163,12 +166,34 @@ fn a_page_that_cannot_be_read_is_not_overwritten_while_it_may_have_the_last_copy
 fn a_check_while_all_reads_fail_destroys_nothing() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
-    files.fail_reads(true);
+    files.fail_reads(&[io::ErrorKind::Other]);
     let mut check = own.log.begin_check_in(1..=1).unwrap().unwrap();
     check.read(u64::MAX).unwrap();
     own.log.finish_check(check).unwrap();
-    files.fail_reads(false);
+    files.fail_reads(&[]);
     assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
+}
+
+#[test]
+fn lack_of_memory_is_not_taken_for_damage() {
+    let files = Observed::default();
+    let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
+    // After the first error, the log reads the entries one by one.
+    files.fail_reads(&[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]);
+    assert!(matches!(own.reader().entries(LogIndex(1), LogIndex(2), usize::MAX), Err(StorageError::Io(_))));
+    assert_eq!(own.summary().damaged, []);
+}
+
+#[test]
+fn suspect_segment_is_checked_after_a_lack_of_memory() {
+    let files = Observed::default();
+    let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
+    files.fail_reads(&[io::ErrorKind::Other]);
+    own.reader().entries(LogIndex(1), LogIndex(2), usize::MAX).unwrap_err();
+    files.fail_reads(&[io::ErrorKind::OutOfMemory]);
+    for _ in 0..2 {
+        own.log.check_suspect_segments().unwrap_err();
+    }
 }
 
 /// Writes to another group until the main group has been moved to the end of the log. Returns the files at that time, with

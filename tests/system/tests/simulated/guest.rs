@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, panic, time::Duration};
 
-use quorate::{Replicated, node::StopReason, server::ServerError, typed::CallError};
+use quorate::{Replicated, Server, node::StopReason, server::ServerError, typed::CallError};
 use serde::{Deserialize, Serialize};
 
 use crate::support::*;
@@ -74,11 +74,13 @@ fn a_stop_takes_no_longer_if_the_groups_have_just_started() {
 struct Brittle(bool);
 
 thread_local! {
-static ALL_ARE_BRITTLE: Cell<bool> = const { Cell::new(false) };
+    static ALL_ARE_BRITTLE: Cell<bool> = const { Cell::new(false) };
+    static CLONES: Cell<u32> = const { Cell::new(0) };
 }
 
 impl Clone for Brittle {
     fn clone(&self) -> Self {
+        CLONES.set(CLONES.get() + 1);
         if self.0 || ALL_ARE_BRITTLE.get() { panic::resume_unwind(Box::new("a bug")) } else { Self(false) }
     }
 }
@@ -95,7 +97,7 @@ fn failed_start_frees_the_port_and_the_directory() {
     simulate(|| {
         let [address] = addresses::<1>();
         let start = |state| server(&address).start(state);
-        assert!(panic::catch_unwind(|| start(Brittle(true))).is_err());
+        assert_contains(&start(Brittle(true)).unwrap_err(), "a bug");
         let error = server(&address).advertise("localhost").start(Brittle(false)).unwrap_err();
         assert!(error.to_string().contains("write it as host:port"), "{error}");
         start(Brittle(false)).unwrap();
@@ -114,7 +116,41 @@ fn state_that_panics_when_its_replica_moves_here_is_reported() {
         wait_until("the server says why", || {
             format!("{:?}", servers[1].server_status().conditions).contains("a bug")
         });
+        // Each attempt prints the message of its panic, so they must be rare.
+        let before = CLONES.get();
+        sleep(5 * SECOND);
+        assert!((4..=5).contains(&(CLONES.get() - before)), "{}", CLONES.get() - before);
         ALL_ARE_BRITTLE.set(false);
         moving.wait(TIMEOUT).unwrap();
+    });
+}
+
+#[test]
+fn stop_gives_up_on_a_disk_that_hangs_while_the_server_stores_an_address() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        servers[1].run(|server| server.admin().group("main").transfer("n2").wait(TIMEOUT)).unwrap();
+        servers[0].process.machine().stall_disk(true);
+        // The new address makes each server write its file `identity`.
+        servers[2].run(Server::stop).unwrap();
+        let _moved =
+            start_on_machine::<Words>(&servers[2].process.machine(), |it| it.listen("10.0.0.3:7001"));
+        sleep(3 * SECOND);
+        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).ok().expect("the stop has ended");
+        assert!(matches!(end, Some(Err(StopReason::Hung(_)))), "{end:?}");
+    });
+}
+
+#[test]
+fn stop_gives_up_on_a_replica_that_hangs_while_it_starts() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        servers.iter().for_each(|it| drop(it.run(|server| place_on(server, "orders", &ON_MACHINES[1..]))));
+        servers[1].run(|server| server.admin().group("main").transfer("n2").wait(TIMEOUT)).unwrap();
+        let hold = Hold::new(CLONE);
+        let _moving = servers[1].run(|server| server.admin().group("orders").replica("n3").move_to("n1"));
+        wait_until("the replica starts", || hold.calls() > 0);
+        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).ok().expect("the stop has ended");
+        assert!(matches!(end, Some(Err(StopReason::Hung(_)))), "{end:?}");
     });
 }

@@ -5,10 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate::{
-    Server,
-    recovery::{RecoveryError, RecoveryPlan},
-};
+use quorate::recovery::{RecoveryError, RecoveryPlan};
 use quorate_simulator::os::file_system;
 
 use crate::support::{
@@ -28,10 +25,6 @@ fn stopped_cluster() -> ([String; 3], RecoveryPlan) {
     drop(servers);
     let plan = RecoveryPlan::of([directory(&addresses[2])]).unwrap();
     (addresses, plan)
-}
-
-fn voters(server: &Server<Words>) -> usize {
-    server.status().unwrap().core.membership.voters.nodes().count()
 }
 
 #[test]
@@ -56,7 +49,7 @@ fn one_survivor_starts_a_new_cluster_that_the_others_join() {
             assert_eq!(start_on(other, "words").call(add("group")).unwrap(), expected);
             assert_eq!(other.query(count("main")).unwrap(), 2);
         }
-        wait_until("all are members", || voters(&first) == 3);
+        wait_until("all are members", || voter_count(&first) == 3);
         // The new cluster survives what the old one would have survived.
         first.stop().unwrap();
         assert_eq!(others[0].call(add("main")).unwrap(), 3);
@@ -71,7 +64,7 @@ fn a_returning_server_of_the_old_cluster_is_refused_and_told_why() {
         let first = start_one(server_in("/new".as_ref(), &addresses[2]).logger(log.logger()));
         let joined = start_one(server_in("/joined".as_ref(), &addresses[1]).join(&addresses[2]));
         let _groups = [&first, &joined].map(|server| start_on(server, "words"));
-        wait_until("both are members", || voters(&first) == 2);
+        wait_until("both are members", || voter_count(&first) == 2);
 
         let old = start_one(server(&addresses[0]).logger(old_log.logger()));
         wait_until("both sides say so", || {

@@ -113,6 +113,11 @@ pub(crate) fn leads<S: State>(server: &Server<S>) -> bool {
     server.status().is_some_and(|status| status.core.role == StateRole::Leader)
 }
 
+/// Returns the number of voters of the main group. During a change, both the old and the new ones count.
+pub(crate) fn voter_count(server: &Server<Words>) -> usize {
+    server.status().unwrap().core.membership.voters.nodes().count()
+}
+
 /// Waits until one of the servers leads, and returns its position.
 pub(crate) fn leader<S: State>(servers: &[Server<S>]) -> usize {
     eventually("one of the servers leads", || servers.iter().position(leads))

@@ -9,9 +9,19 @@ use serde::{Deserialize, Serialize};
 use super::{MILLISECOND, sleep, timeout};
 
 /// Counts how often each word was added.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Words {
     pub(crate) counts: BTreeMap<String, u64>,
+}
+
+/// A [`Hold`] of this word stops `clone`, which a replica calls when it starts.
+pub(crate) const CLONE: &str = "(clone)";
+
+impl Clone for Words {
+    fn clone(&self) -> Self {
+        Hold::wait(CLONE);
+        Self { counts: self.counts.clone() }
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -154,11 +154,11 @@ fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
 #[test]
 fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader_is_alive() {
     let (mut servers, leader) = quiesced(DEFAULT);
-    let [deaf, last_contact] = others(leader);
+    let [deaf, hearing] = others(leader);
     servers.cuts = vec![(leader, deaf), (deaf, leader)];
     servers.pass(300);
     assert_eq!(servers.leader(), Some(leader));
-    assert_eq!(servers.process(last_contact).driver().raw.leader(), Some(NodeId(leader as u64 + 1)));
+    assert_eq!(servers.process(hearing).driver().raw.leader(), Some(NodeId(leader as u64 + 1)));
     servers.cuts.clear();
     servers.until_quiesced();
 }

@@ -22,7 +22,7 @@ pub trait ClientAcceptor: Send + Sync {
     /// Accepts a new client. Its connection does not block, and this call must not either.
     fn accept(&self, connection: Connection);
 
-    /// Returns whether the transport was told all [predecessors](super::TcpTransport::supersede) of the cluster. Until
+    /// Returns whether the transport was told all [predecessors](super::TcpTransport::add_predecessor) of the cluster. Until
     /// then, clients that expect another cluster are asked to try again later.
     fn knows_predecessors(&self) -> bool;
 }

@@ -334,7 +334,7 @@ impl TcpTransport {
     /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of that cluster
     /// are told so when they connect. They are refused in any case, like the nodes of all other clusters. Clients of
     /// that cluster are accepted.
-    pub fn supersede(&self, cluster: u64) {
+    pub fn add_predecessor(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }
 

@@ -59,7 +59,7 @@ fn requests(group: u8) -> Vec<(&'static str, Vec<u8>)> {
     };
     let system = |command: &[u8]| propose(SessionCommand::Plain([&[0xd1, 1], command].concat().into()));
     vec![
-        ("supersede the cluster", system(&[4, 7, 9, 1, 1, 0])),
+        ("force a new cluster", system(&[4, 7, 9, 1, 1, 0])),
         ("begin an epoch", system(&[0, 0])),
         ("begin a version", system(&[1, 2])),
         ("let time pass", propose(SessionCommand::AdvanceTime)),

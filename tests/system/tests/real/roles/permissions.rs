@@ -169,10 +169,11 @@ fn k1_the_command_of_a_restore_removes_no_group() {
     let server = start(server(data.path(), &address, TcpOptions::default()));
     let orders = server.group("orders").start(Words::default()).unwrap().with_timeout(REAL_TIMEOUT);
     let mut connection = connect(&address, TcpOptions::default()).unwrap();
-    let mut supersede = propose(GROUP, &SessionCommand::Plain([1, 2, 7, 9, 1, 1, 0][..].into()).encode());
+    let mut force_new_cluster =
+        propose(GROUP, &SessionCommand::Plain([1, 2, 7, 9, 1, 1, 0][..].into()).encode());
     // This is the group of the metadata.
-    supersede[2] = 0;
-    connection.send(0, &supersede).unwrap();
+    force_new_cluster[2] = 0;
+    connection.send(0, &force_new_cluster).unwrap();
     assert_eq!(connection.receive().unwrap().1, Verdict::NotUnderstood);
     assert_eq!((orders.call(add("a")).unwrap(), server.groups().len()), (1, 1));
 }

@@ -85,11 +85,11 @@ fn each_consistency_keeps_its_promise(group: &Group<Words>) {
 fn a_wait_ends_when_the_state_changes(group: &Group<Words>) {
     let (mut watch, mut wait) =
         (group.watch_async(count("wait"), &0), group.wait_until_async(count_in("wait")));
-    let ends = [&mut watch, &mut wait].map(|read| takes(200..201, || read.wait(200 * MILLISECOND)));
+    let ends = [&mut watch, &mut wait].map(|read| takes_ms(200..201, || read.wait(200 * MILLISECOND)));
     assert_eq!(ends, [const { Err(CallError::WaitTimedOut) }; 2]);
     let impatient = group.with_timeout(SECOND / 5);
-    assert_eq!(takes(200..201, || impatient.watch(count("wait"), &0)), Err(CallError::WaitTimedOut));
-    assert_eq!(takes(200..201, || impatient.wait_until(count_in("wait"))), Err(CallError::WaitTimedOut));
+    assert_eq!(takes_ms(200..201, || impatient.watch(count("wait"), &0)), Err(CallError::WaitTimedOut));
+    assert_eq!(takes_ms(200..201, || impatient.wait_until(count_in("wait"))), Err(CallError::WaitTimedOut));
     group.call(add("wait")).unwrap();
     assert_eq!((watch.wait(TIMEOUT), block_on(wait)), (Ok(1), Ok(1)));
     assert_eq!((group.watch(count("wait"), &0), group.wait_until(count_in("wait"))), (Ok(1), Ok(1)));
@@ -99,7 +99,7 @@ fn errors_say_that_nothing_happened(group: &Group<Words>) {
     assert_eq!(group.query(add("error")), Err(CallError::NotReadOnly));
     assert_eq!(group.watch(add("error"), &0), Err(CallError::NotReadOnly));
     let error = group.call(add(&"x".repeat(ENTRY_BYTES))).unwrap_err();
-    assert!(matches!(refusal(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
+    assert!(matches!(refusal_reason(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
     assert!(!error.may_have_taken_effect());
     assert_eq!(group.query(count("error")), Ok(0));
 }

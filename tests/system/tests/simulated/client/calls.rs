@@ -33,7 +33,7 @@ fn a_sequential_read_never_goes_back() {
         for (client, consistency) in [(&stranger, Local), (&stranger, Sequential), (&reader, Local)] {
             assert!(read(client, consistency).unwrap() <= 20, "{consistency:?}");
         }
-        takes(5_000..5_001, || read(&writer.with_timeout(5 * SECOND), Sequential).unwrap_err());
+        takes_ms(5_000..5_001, || read(&writer.with_timeout(5 * SECOND), Sequential).unwrap_err());
     });
 }
 
@@ -41,8 +41,8 @@ fn a_sequential_read_never_goes_back() {
 fn a_client_without_servers_gives_up_in_time_and_says_that_nothing_happened() {
     simulate(|| {
         let client = client::<Words>(&[ADDRESS]).with_timeout(SECOND);
-        let call = takes(1_000..1_001, || client.call(add("a")).unwrap_err());
-        let query = takes(1_000..1_001, || client.query(count("a")).unwrap_err());
+        let call = takes_ms(1_000..1_001, || client.call(add("a")).unwrap_err());
+        let query = takes_ms(1_000..1_001, || client.query(count("a")).unwrap_err());
         for error in [call, query] {
             assert!(
                 matches!(&error, CallError::Unreachable(trouble) if trouble.contains(ADDRESS)),
@@ -61,7 +61,7 @@ fn a_read_without_a_majority_tells_what_is_wrong_with_each_server() {
         first.call(add("a")).unwrap();
         drop((first, second));
         let client = client::<Words>(&addresses).with_timeout(5 * SECOND);
-        let error = takes(5_000..5_001, || client.query(count("a")).unwrap_err());
+        let error = takes_ms(5_000..5_001, || client.query(count("a")).unwrap_err());
         assert!(matches!(error, CallError::Unreachable(_)), "{error}");
         assert!(addresses.iter().all(|address| error.to_string().contains(address)), "{error}");
     });
@@ -88,8 +88,9 @@ fn a_command_that_is_too_large_is_refused_at_once() {
         let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         // The first is too large for an entry of the log, and the second also for a message.
         for word in [9, 17].map(|mebibytes| add(&"x".repeat(mebibytes * MIB))) {
-            for error in takes(0..50, || [client.call(&word), server.call(&word)].map(Result::unwrap_err)) {
-                assert!(matches!(refusal(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
+            for error in takes_ms(0..50, || [client.call(&word), server.call(&word)].map(Result::unwrap_err))
+            {
+                assert!(matches!(refusal_reason(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
             }
         }
         assert_eq!(client.call(add("a")), Ok(1));

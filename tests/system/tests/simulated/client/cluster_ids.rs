@@ -83,7 +83,7 @@ fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
         own.stop().unwrap();
         let mut queries = [&client, &unused].map(|client| client.query_async(count("a")));
         for query in &mut queries {
-            let error = takes(100..101, || query.wait(100 * MILLISECOND).unwrap_err());
+            let error = takes_ms(100..101, || query.wait(100 * MILLISECOND).unwrap_err());
             assert!(matches!(error, CallError::Unreachable(_)), "{error}");
             assert_names(&error, [own.cluster_id(), foreign.cluster_id()]);
         }

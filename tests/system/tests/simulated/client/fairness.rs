@@ -87,7 +87,7 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
         });
         let _greedy = [(); 8].map(|()| burst(Load::Command, EXPENSIVE, 1_024));
         sleep(SECOND);
-        takes(5_000..(256 + 8) * 20, || modest.query(Cost::Free).unwrap());
+        takes_ms(5_000..(256 + 8) * 20, || modest.query(Cost::Free).unwrap());
     });
 }
 
@@ -100,6 +100,6 @@ fn reads_in_the_background_wait_for_a_backlog_only_once() {
         sleep(SECOND);
         let reads = [(); 64].map(|()| server.with_background_reads().query_async(Cost::Millis(100)));
         // Sixteen threads need 400 ms for them.
-        takes(5_400..5_700, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
+        takes_ms(5_400..5_700, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
     });
 }

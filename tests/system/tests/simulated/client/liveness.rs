@@ -36,7 +36,7 @@ fn a_client_that_keeps_sending_notices_a_dead_connection() {
         let mut call = client.call_async(add("a"));
         os().set_default_link(Link::default());
         keep_sending(&client);
-        assert_eq!(takes(3_000..3_300, || call.wait(TIMEOUT)), Ok(2));
+        assert_eq!(takes_ms(3_000..3_300, || call.wait(TIMEOUT)), Ok(2));
     });
 }
 
@@ -56,8 +56,8 @@ fn a_client_that_keeps_sending_leaves_a_leader_whose_link_is_dead() {
         keep_sending(&client);
         wait_until("another server leads", || servers[1..].iter().any(|server| server.run(leads)));
         // A command follows the new leader at once. A read leaves when the old one has also been silent for a second.
-        assert_eq!(takes(0..50, || call.wait(TIMEOUT)), Ok(2));
-        assert_eq!(takes(0..800, || query.wait(TIMEOUT)), Ok(0));
+        assert_eq!(takes_ms(0..50, || call.wait(TIMEOUT)), Ok(2));
+        assert_eq!(takes_ms(0..800, || query.wait(TIMEOUT)), Ok(0));
     });
 }
 
@@ -67,15 +67,15 @@ fn a_server_that_never_answers_is_left_or_causes_a_timeout() {
         let listener = TcpListener::bind(ADDRESS).unwrap();
         Process::current().spawn("silent", move || Vec::from_iter((0..100).map(|_| raw::accept(&listener))));
         let client = Client::<Words>::connect([ADDRESS]).with_timeout(SECOND);
-        let error = takes(1_000..1_001, || client.call(add("a")).unwrap_err());
+        let error = takes_ms(1_000..1_001, || client.call(add("a")).unwrap_err());
         assert!(error == CallError::TimedOut && error.may_have_taken_effect(), "{error}");
 
         let [address] = addresses();
         let _server = insecure_server(&address).start(Words::default()).unwrap();
         let client = Client::<Words>::connect([ADDRESS, &address]);
         // The client checks its server four times a second.
-        assert_eq!(takes(250..270, || client.call(add("a"))), Ok(1));
-        assert_eq!(takes(0..1, || client.query(count("a"))), Ok(1));
+        assert_eq!(takes_ms(250..270, || client.call(add("a"))), Ok(1));
+        assert_eq!(takes_ms(0..1, || client.query(count("a"))), Ok(1));
     });
 }
 
@@ -88,7 +88,7 @@ fn a_silent_server_does_not_make_an_admin_miss_the_others() {
         servers[0].call(add("a")).unwrap();
         let _silent = TcpListener::bind(ADDRESS).unwrap();
         let admin = admin(&[&addresses[0], ADDRESS]).with_timeout(SECOND);
-        assert_eq!(takes(1_000..1_002, || admin.status().unwrap()).servers.len(), 2);
+        assert_eq!(takes_ms(1_000..1_002, || admin.status().unwrap()).servers.len(), 2);
     });
 }
 
@@ -103,10 +103,10 @@ fn a_slow_read_stays_with_its_server_while_other_requests_move_on() {
         let shared = new_client();
         assert_eq!(shared.call(Cost::Free).unwrap().commands, 1);
         let slow = shared.clone();
-        let slow = spawn(move || takes(9_000..9_001, || slow.query(Cost::Millis(9_000))));
+        let slow = spawn(move || takes_ms(9_000..9_001, || slow.query(Cost::Millis(9_000))));
         wait_until("the read has begun", || state.runs() > 0);
 
-        takes(0..8_000, || {
+        takes_ms(0..8_000, || {
             assert_eq!(shared.call(Cost::Free).unwrap().commands, 2);
             // These reads go to the old leader first, which never begins them.
             let watcher = new_client();
@@ -136,7 +136,7 @@ fn slow_reads_and_commands_run_once_and_succeed() {
             watch.watch_async(SLOW, &Receipt::default()),
             command.call_async(SLOW),
         ];
-        let threads = requests.map(|mut it| spawn(move || takes(4_000..4_100, || it.wait(TIMEOUT))));
+        let threads = requests.map(|mut it| spawn(move || takes_ms(4_000..4_100, || it.wait(TIMEOUT))));
         assert_eq!(threads.map(|join| join().unwrap().commands), [0, 0, 0, 0, 0, 1]);
         sleep(SECOND);
         assert_eq!(state.runs(), 6);
@@ -155,7 +155,7 @@ fn a_slow_command_is_not_sent_again_while_its_leader_is_alive() {
         sleep(SECOND);
         let last_index = || replica.status().unwrap().core.last_index.0;
         let before = last_index();
-        takes(8_000..8_005, || far.call(Cost::Millis(8_000)).unwrap());
+        takes_ms(8_000..8_005, || far.call(Cost::Millis(8_000)).unwrap());
         assert_eq!(last_index() - before, 1);
     });
 }
@@ -169,7 +169,7 @@ fn a_server_without_a_replica_reads_behind_a_slow_command() {
         let _call = near.call_async(SLOW);
         wait_until("the command has begun", || state.runs() > 0);
         // The replica's server refuses this read once, because it cannot begin it.
-        assert_eq!(takes(3_990..4_005, || far.read(|state| state.commands)), Ok(1));
+        assert_eq!(takes_ms(3_990..4_005, || far.read(|state| state.commands)), Ok(1));
     });
 }
 
@@ -186,7 +186,9 @@ fn a_client_stops_moving_its_commands_between_slow_followers() {
         os().set_refusing(Process::current().machine().host(), leader.process.machine().host(), true);
         let client = client::<Words>(&ON_MACHINES);
         let calls: Vec<_> = (0..1_024).map(|_| client.call_async(add("a"))).collect();
-        assert!(takes(82_000..200_000, || calls.into_iter().all(|mut call| call.wait(200 * SECOND).is_ok())));
+        assert!(takes_ms(82_000..200_000, || calls
+            .into_iter()
+            .all(|mut call| call.wait(200 * SECOND).is_ok())));
     });
 }
 
@@ -198,9 +200,9 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
         client.call(add(&word)).unwrap();
         // The word takes five seconds, so none of these has time for a second attempt.
         os().set_default_link(Link { bytes_per_second: 200_000, ..Link::default() });
-        assert_eq!(takes(5_000..5_100, || client.query(count(&word))), Ok(1));
-        assert_eq!(takes(5_000..5_100, || client.read(|words| words.counts.len())), Ok(1));
-        takes(5_000..5_200, || admin(&ON_MACHINES[..1]).backup("/backup").wait(TIMEOUT).unwrap());
+        assert_eq!(takes_ms(5_000..5_100, || client.query(count(&word))), Ok(1));
+        assert_eq!(takes_ms(5_000..5_100, || client.read(|words| words.counts.len())), Ok(1));
+        takes_ms(5_000..5_200, || admin(&ON_MACHINES[..1]).backup("/backup").wait(TIMEOUT).unwrap());
     });
 }
 
@@ -219,7 +221,7 @@ fn a_leader_without_a_quorum_refuses_reads_when_it_has_stepped_down() {
             connection.send(id, &[&[1, 0, 1, 1, 1, 2], consistency, &[0]].concat()).unwrap();
         }
         // The server checks its reads four times a second.
-        assert_eq!(takes(200..451, || connection.receive().unwrap().0), 2);
-        assert_eq!(takes(2_700..3_001, || connection.receive().unwrap().0), 1);
+        assert_eq!(takes_ms(200..451, || connection.receive().unwrap().0), 2);
+        assert_eq!(takes_ms(2_700..3_001, || connection.receive().unwrap().0), 1);
     });
 }

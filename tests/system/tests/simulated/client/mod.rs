@@ -35,7 +35,7 @@ fn insecure_server(address: &str) -> ServerBuilder<Words> {
 
 /// Runs `action`, and checks how many milliseconds it takes.
 #[track_caller]
-fn takes<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
+fn takes_ms<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
     let start = Instant::now();
     let result = action();
     let took = start.elapsed();
@@ -43,6 +43,6 @@ fn takes<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
     result
 }
 
-fn refusal(error: &CallError) -> Option<RefusalReason> {
+fn refusal_reason(error: &CallError) -> Option<RefusalReason> {
     if let CallError::Refused(refusal) = error { Some(refusal.reason) } else { None }
 }

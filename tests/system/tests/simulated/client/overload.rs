@@ -35,7 +35,7 @@ fn h12_clients_that_do_not_read_large_replies_hold_only_their_budget() {
             greedy.iter_mut().for_each(|greedy| send(greedy, load, Cost::ReplyBytes(MIB / 4), 256));
             wait_until("the server holds replies", || held(&server) >= 4 * MIB);
             for _ in 0..5 {
-                takes(0..10, || modest.call(Cost::Free).and_then(|_| modest.query(Cost::Free)).unwrap());
+                takes_ms(0..10, || modest.call(Cost::Free).and_then(|_| modest.query(Cost::Free)).unwrap());
                 // Each of up to four threads may be encoding one more.
                 assert!(held(&server) < 8 * MIB + (1 + 4) * MIB / 4, "{load:?}");
             }
@@ -89,7 +89,7 @@ fn a_client_that_does_not_read_is_disconnected_when_memory_is_short() {
         let (server, modest) = Costly::default().serve(|config| config.max_client_bytes = MIB);
         let _greedy = burst(Load::Query, Cost::ReplyBytes(2 * MIB), 256);
         // A message may take a second. The server checks this four times a second.
-        takes(1_000..1_550, || {
+        takes_ms(1_000..1_550, || {
             wait_until("the server has closed the connection", || {
                 assert_eq!(modest.query(Cost::ReplyBytes(100_000)).unwrap().padding.len(), 100_000);
                 metric(&server, "disconnected") > 0
@@ -148,7 +148,7 @@ fn an_operator_is_served_when_greedy_clients_have_all_connections() {
         });
         let mut operator = connect(ADDRESS);
         operator.send(0, &[1, 2, 0]).unwrap();
-        let (_, verdict) = takes(0..1, || operator.receive().unwrap());
+        let (_, verdict) = takes_ms(0..1, || operator.receive().unwrap());
         assert!(matches!(verdict, Verdict::Served(response) if response.starts_with("Value")));
     });
 }

@@ -108,7 +108,7 @@ fn open_server(max_clients: usize) -> Server<Words> {
 #[track_caller]
 fn add_promptly() -> u64 {
     let client = Client::<Words>::connect([ADDRESS]);
-    takes(0..10, || client.call(add("a")).unwrap())
+    takes_ms(0..10, || client.call(add("a")).unwrap())
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn idle_connections_and_unfinished_requests_make_room_for_others() {
         sleep(MILLISECOND);
         let clients: Vec<_> = (0..50).map(|_| Client::<Words>::connect([ADDRESS])).collect();
         for (count, client) in (1..).zip(&clients) {
-            assert_eq!(takes(0..10, || client.call(add("a"))), Ok(count));
+            assert_eq!(takes_ms(0..10, || client.call(add("a"))), Ok(count));
         }
         assert_eq!(clients[0].call(add("a")).unwrap(), 51, "it connects again");
     });
@@ -229,7 +229,7 @@ fn send_and_close(mut connection: TcpStream, bytes: &[u8]) -> Vec<u8> {
     connection.shutdown(Shutdown::Write).unwrap();
     let mut received = Vec::new();
     // The connection may be reset.
-    let _read = takes(0..1, || connection.read_to_end(&mut received));
+    let _read = takes_ms(0..1, || connection.read_to_end(&mut received));
     received
 }
 

@@ -73,12 +73,12 @@ fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
         wait_until("the sessions are open", || (open(&server), open(&group)) == (2, 1));
         drop(leaving);
         wait_until("one session is closed", || (open(&server), open(&group)) == (1, 1));
-        takes(0..3, || drop(named));
+        takes_ms(0..3, || drop(named));
         wait_until("the other one is closed", || open(&group) == 0);
         server.stop().unwrap();
         // Now the address accepts connections, but never answers.
         let _silent = TcpListener::bind(ADDRESS).unwrap();
         sleep(MILLISECOND);
-        takes(1_000..1_001, || drop(staying));
+        takes_ms(1_000..1_001, || drop(staying));
     });
 }

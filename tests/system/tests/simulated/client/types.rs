@@ -216,7 +216,8 @@ fn fields_are_matched_by_name_and_an_unknown_one_is_refused() {
         let deposit = |currency| NewOrder::Deposit { cents: 500, account: 7, currency };
         assert_eq!(client.call(deposit(None)), Ok(Reply::Done));
         // A client waits for an update of the server until its timeout.
-        let refused = |it| refusal(&takes(1_000..1_001, || client.call_async(it).wait(SECOND).unwrap_err()));
+        let refused =
+            |it| refusal_reason(&takes_ms(1_000..1_001, || client.call_async(it).wait(SECOND).unwrap_err()));
         assert_eq!(refused(deposit(Some("yen".into()))), Some(UnknownCommand));
         assert_eq!(accounts(&server), [(7, 500)]);
         assert_eq!(client.read(|bank| (bank.interest, bank.accounts[&7])), Ok((0, 500)));

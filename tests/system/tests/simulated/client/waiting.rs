@@ -32,7 +32,10 @@ fn a_change_is_told_at_once_on_every_server_and_to_clients() {
             sleep(300 * MILLISECOND);
             assert!(!readers.iter().any(Task::is_finished), "somebody was told of nothing");
             assert_eq!(servers[0].call(add("a")), Ok(seen + 1));
-            assert_eq!(takes(0..10, || readers.map(|reader| reader.join().unwrap().unwrap())), [seen + 1; 4]);
+            assert_eq!(
+                takes_ms(0..10, || readers.map(|reader| reader.join().unwrap().unwrap())),
+                [seen + 1; 4]
+            );
         }
     });
 }
@@ -61,8 +64,8 @@ fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
                 let reader = wait_in_thread(servers[at].wait_until_async(more_than(CHANGES)));
                 sleep(100 * MILLISECOND);
                 servers[at].stop().unwrap();
-                let error = takes(0..1, || reader.join().unwrap().unwrap_err());
-                assert_eq!(refusal(&error), Some(RefusalReason::Stopped), "{error}");
+                let error = takes_ms(0..1, || reader.join().unwrap().unwrap_err());
+                assert_eq!(refusal_reason(&error), Some(RefusalReason::Stopped), "{error}");
                 servers[at] = server(&addresses[at]).start(Words::default()).unwrap();
             }
         }
@@ -86,8 +89,8 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
         wait_until("the server has lost its leader", || first.status().unwrap().core.leader.is_none());
 
         let read = || first.read_async(|words| words.counts["a"]);
-        let error = takes(1_500..1_501, || read().wait(1_500 * MILLISECOND).unwrap_err());
-        assert_eq!(refusal(&error), Some(RefusalReason::ReadTimeout), "{error}");
+        let error = takes_ms(1_500..1_501, || read().wait(1_500 * MILLISECOND).unwrap_err());
+        assert_eq!(refusal_reason(&error), Some(RefusalReason::ReadTimeout), "{error}");
         let reader = wait_in_thread(read());
         sleep(1_500 * MILLISECOND);
         assert!(!reader.is_finished(), "the read was given up");

@@ -91,3 +91,19 @@ fn l6_promotion_of_a_stalled_learner_waits_or_is_refused() {
         assert_eq!(learner.run(|server| server.call(add("a"))), Ok(2));
     });
 }
+
+#[test]
+fn transfer_is_refused_when_its_target_turns_out_to_be_stalled() {
+    simulate(|| {
+        let (servers, admin) = (cluster_on_machines::<Words>(|builder| builder), admin(&ON_MACHINES));
+        admin.group("main").transfer("n1").wait(TIMEOUT).unwrap();
+        await_health(&admin, Some(1), &[]);
+        // No status shows this yet, so the transfer begins.
+        servers[2].process.machine().stall_disk(true);
+        servers[0].run(|server| server.call(add("a"))).unwrap();
+        let mut transfer = admin.group("main").transfer("n3");
+        await_obstacle(&mut transfer, "n3 must receive the end of the log");
+        let error = transfer.wait(2 * TIMEOUT).unwrap_err();
+        assert_contains(&error, "n3 cannot lead, because it is not healthy");
+    });
+}

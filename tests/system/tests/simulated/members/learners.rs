@@ -5,7 +5,6 @@ use quorate::{
     server::ServerError,
 };
 
-use super::voters;
 use crate::support::*;
 
 #[test]
@@ -43,7 +42,7 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
         assert_contains(&refusal(admin.promote(&second)), "n2 does not answer");
 
         let replica = start_one(server(&second));
-        assert_eq!((replica.query(count("a")), voters(&replica)), (Ok(2), 1));
+        assert_eq!((replica.query(count("a")), voter_count(&replica)), (Ok(2), 1));
         admin.remove(&second).wait(TIMEOUT).unwrap();
         assert!(matches!(replica.wait(), StopReason::Removed));
     });
@@ -102,7 +101,7 @@ fn a_read_replica_stays_one_when_replaced_and_recovery_does_not_count_it() {
             wait_until("the new server has taken the place", || {
                 voter.server_status().read_replicas == [NodeId(node)] && voter.addresses().len() == 2
             });
-            assert_eq!(voters(&voter), 1);
+            assert_eq!(voter_count(&voter), 1);
         };
         let replica = start_one(server(second).join(first).learner());
         wait_for(2);

@@ -6,14 +6,10 @@ mod take_over;
 
 use std::time::Duration;
 
-use quorate::{NodeId, Server, admin::AdminError, node::StopReason, server::ServerError};
+use quorate::{NodeId, admin::AdminError, node::StopReason, server::ServerError};
 use quorate_simulator::os::Process;
 
 use crate::support::*;
-
-fn voters(server: &Server<Words>) -> usize {
-    server.status().unwrap().core.membership.voters.incoming.nodes().len()
-}
 
 #[test]
 fn a_cluster_grows_and_outlives_all_its_initial_members() {
@@ -28,7 +24,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
             let server = start_one(server(address).join(member));
             servers.push(server);
             wait_until("the new server votes", || {
-                servers.iter().all(|server| voters(server) == servers.len())
+                servers.iter().all(|server| voter_count(server) == servers.len())
             });
         }
         // From a server that need not lead.
@@ -216,7 +212,7 @@ fn a_cancelled_replacement_leaves_the_old_server_in_the_cluster() {
         });
         servers[0].admin().remove(&addresses[3]).wait(TIMEOUT).unwrap();
         assert!(matches!(replace.wait(TIMEOUT), Err(AdminError::Refused(_))));
-        assert_eq!((servers[0].addresses().len(), voters(&servers[0])), (3, 3));
+        assert_eq!((servers[0].addresses().len(), voter_count(&servers[0])), (3, 3));
     });
 }
 

@@ -40,7 +40,7 @@ fn e16_new_voter_that_does_not_run_blocks_no_commit() {
         let handle = nodes.handle(N1);
         let refused = takes(SECOND..SECOND + TICK, || handle.add_voter(N2, SECOND));
         assert_eq!(
-            refusal(&refused),
+            refusal_reason(&refused),
             Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
         );
         assert_eq!(handle.status().core.membership.to_string(), "voters=[n1] learners=[n2]");
@@ -92,7 +92,7 @@ fn empty_change_succeeds_and_one_without_voters_is_refused() {
         assert_eq!(members(handle.add_voter(N1, TIMEOUT)), "voters=[n1]");
         assert_eq!(members(handle.remove(NodeId(9), TIMEOUT)), "voters=[n1]");
         let refused = handle.set_membership(&[], &[], TIMEOUT);
-        assert_eq!(refusal(&refused), Some(RefusalReason::ConfChange(ChangeError::NoVoters.into())));
+        assert_eq!(refusal_reason(&refused), Some(RefusalReason::ConfChange(ChangeError::NoVoters.into())));
     });
 }
 

@@ -27,7 +27,7 @@ use crate::support::{nodes::*, *};
 /// The time of something that waits for no timer. It allows for a few looks by `eventually`.
 const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);
 
-fn refusal<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {
+fn refusal_reason<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {
     let Outcome::Refused(refusal) = outcome else { return None };
     Some(refusal.reason)
 }

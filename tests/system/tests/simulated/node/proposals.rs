@@ -55,7 +55,7 @@ fn requests_to_an_isolated_leader_time_out() {
         let (command, query) = (nodes.handle(N1).propose("undecided"), nodes.handle(N1).query(()));
 
         let query = takes(SECOND..SECOND + 2 * TICK, || outcome(query));
-        assert_eq!(refusal(&query), Some(RefusalReason::ReadTimeout));
+        assert_eq!(refusal_reason(&query), Some(RefusalReason::ReadTimeout));
         // The leader has just stepped down, after two election timeouts. The timeout of the command counts from then.
         let command = takes(SECOND - 2 * TICK..SECOND + TICK, || outcome(command));
         assert_eq!(command, Outcome::Unknown(UnknownReason::Undecided));
@@ -73,7 +73,7 @@ fn full_queue_refuses_commands_at_once() {
         // The main loop does not run until this thread blocks.
         let mut tickets: Vec<_> = (0..40).map(|_| nodes.handle(N1).propose("x")).collect();
         for mut ticket in tickets.split_off(10) {
-            assert_eq!(refusal(&ticket.try_take().unwrap()), Some(RefusalReason::Busy));
+            assert_eq!(refusal_reason(&ticket.try_take().unwrap()), Some(RefusalReason::Busy));
         }
         assert!(tickets.into_iter().map(outcome).eq((1..=10).map(Outcome::Applied)));
         assert_eq!(nodes.apply(N1, "later"), 11);
@@ -113,7 +113,7 @@ fn j25_command_for_a_term_that_is_over_is_refused() {
         assert_eq!(outcome(handle.propose_in_term(term, "in time")), Outcome::Applied(1));
         let term = Term(term.0 - 1);
         let late = outcome(handle.propose_in_term(term, "late"));
-        assert_eq!(refusal(&late), Some(RefusalReason::TermNotLed { term }));
+        assert_eq!(refusal_reason(&late), Some(RefusalReason::TermNotLed { term }));
         assert_eq!(outcome(handle.query(())).applied().unwrap(), ["in time"]);
     });
 }

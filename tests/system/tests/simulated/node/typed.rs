@@ -130,8 +130,11 @@ fn leader_refuses_unknown_commands_from_clients_and_followers() {
         let clear = encode(&NewCommand::Clear).unwrap();
         let alone = outcome(leader.handle().propose(clear.clone()));
         let together = outcome(leader.handle().propose_all([encode(&add("a")).unwrap(), clear]));
-        assert_eq!([refusal(&alone), refusal(&together)], [Some(RefusalReason::UnknownCommand); 2]);
-        assert_eq!(refusal(&call(&newer, &NewCommand::Clear)), Some(RefusalReason::RefusedByLeader));
+        assert_eq!(
+            [refusal_reason(&alone), refusal_reason(&together)],
+            [Some(RefusalReason::UnknownCommand); 2]
+        );
+        assert_eq!(refusal_reason(&call(&newer, &NewCommand::Clear)), Some(RefusalReason::RefusedByLeader));
 
         assert_eq!(call(&leader, &add("a")), Outcome::Applied(2), "only what is known was applied");
         assert!(leader.handle().stop_reason().is_none() && third.handle().stop_reason().is_none());
