@@ -73,7 +73,12 @@ impl Cluster {
             change(&mut config);
             Node::new(config, disk, IoMode::AtOnce)
         };
-        let nodes = (1..=count).enumerate().map(node).collect();
+        Self::from_nodes((1..=count).enumerate().map(node).collect())
+    }
+
+    /// Creates a cluster of these nodes, whose ids must be 1, 2, 3 and so on.
+    #[must_use]
+    pub fn from_nodes(nodes: Vec<Node>) -> Self {
         Self { nodes, network: Network::default(), lost_kinds: Vec::new(), refused: Vec::new() }
     }
 

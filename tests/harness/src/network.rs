@@ -38,6 +38,12 @@ impl Network {
         self.cut_one_way(other, one);
     }
 
+    /// Returns whether the link that this message needs is cut.
+    #[must_use]
+    pub fn is_cut(&self, message: &Envelope) -> bool {
+        self.cut.contains(&(message.from, message.to))
+    }
+
     /// Repairs all links. Lost messages stay lost.
     pub fn heal(&mut self) {
         self.cut.clear();

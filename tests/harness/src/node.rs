@@ -6,6 +6,7 @@ use quorate_consensus::{
     Config, Entries, Envelope, Forward, HardState, LogIndex, MemStorage, Membership, NodeId, RawNode, Read,
     ReadOutcome, Ready, Snapshot, StateRole, Status, Storage, StorageWriter, Transfer, discard_logger,
 };
+use slog::Logger;
 
 use crate::Machine;
 
@@ -147,10 +148,34 @@ impl Node {
         (*membership != Membership::default()).then_some(membership)
     }
 
+    /// Returns the state after the entry at `index`, which is computed from the snapshot and the log on its disk.
+    ///
+    /// # Panics
+    /// Panics if the disk does not have these entries.
+    #[must_use]
+    pub fn machine_at(&self, index: LogIndex) -> Machine {
+        let mut machine = Machine::default();
+        if let Some(snapshot) = self.disk.snapshot().unwrap() {
+            assert!(snapshot.last.index <= index, "entry {index} is compacted");
+            machine.restore(&snapshot);
+        }
+        if machine.index() < index {
+            let entries = self.disk.entries(machine.index().next(), index, usize::MAX).unwrap();
+            entries.iter().for_each(|entry| machine.apply(entry));
+        }
+        machine
+    }
+
     /// Returns its configuration.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// Returns when it finishes its writes and applies.
+    #[must_use]
+    pub fn io_mode(&self) -> IoMode {
+        self.io_mode
     }
 
     /// Sets whether the node is pipelined from now on.
@@ -254,8 +279,13 @@ impl Node {
     fn write(&mut self, ready: &Ready) {
         self.disk.write(ready).expect("the write fits what the disk holds");
         if ready.must_sync {
-            self.synced = self.disk.hard_state();
+            self.sync();
         }
+    }
+
+    /// Makes all finished writes durable, including those that did not have to be.
+    pub fn sync(&mut self) {
+        self.synced = self.disk.hard_state();
     }
 
     /// Finishes the oldest write. Returns the messages that waited for it.
@@ -381,11 +411,18 @@ impl Node {
     /// Panics if the core refuses the contents of the disk.
     pub fn restart_with_machine(&mut self) {
         self.lives += 1;
-        let mut config = self.config.clone();
         // Each start uses another seed.
-        config.seed = config.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        config.applied = self.machine.index();
-        let raw = RawNode::new(config, self.disk.clone(), discard_logger()).expect("the disk is sound");
+        let seed = self.config.seed.wrapping_add(self.lives.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        self.restart_with_logger(seed, discard_logger());
+    }
+
+    /// Does the same with this seed, and the core logs its decisions to `logger`.
+    ///
+    /// # Panics
+    /// Panics if the core refuses the contents of the disk.
+    pub fn restart_with_logger(&mut self, seed: u64, logger: Logger) {
+        let config = Config { seed, applied: self.machine.index(), ..self.config.clone() };
+        let raw = RawNode::new(config, self.disk.clone(), logger).expect("the disk is sound");
         self.dispatched = self.machine.index();
         self.memberships = [(self.dispatched.max(self.snapshot_index()), raw.membership().clone())].into();
         self.raw = Some(raw);
@@ -404,6 +441,20 @@ impl Node {
         if let Some(snapshot) = created.or(own) {
             self.disk.compact(snapshot, keep).expect("the disk takes a newer snapshot");
         }
+    }
+
+    /// Does the same with the state after the entry at `index`, which may be older than the current state.
+    ///
+    /// # Panics
+    /// Panics if the node has not applied this entry, or if the disk refuses the snapshot.
+    pub fn compact_to(&mut self, index: LogIndex, keep: u64) {
+        assert!(index <= self.machine.index(), "entry {index} is not applied");
+        let machine = self.machine_at(index);
+        let (_, membership) = self.memberships.range(..=index).next_back().expect("the membership is known");
+        let (last, membership, data) = (machine.last(), membership.clone(), machine.to_bytes().into());
+        self.disk
+            .compact(Snapshot { last, membership, data }, keep)
+            .expect("the disk takes a newer snapshot");
     }
 
     /// Returns the id of this node.

@@ -1,135 +1,142 @@
-//! What stands after a command's name.
+//! Parses the arguments of commands.
 
-use std::{fmt::Display, str::FromStr};
+use goldenscript::ArgumentConsumer;
+use harness::IoMode;
+use quorate_consensus::{
+    ChangeStep, ConfChange, EntryId, Envelope, JointConfig, MajorityConfig, Membership, NodeId,
+    SnapshotStatus, Transition,
+};
 
-use goldenscript::Command;
-use quorate_consensus::{EntryId, LogIndex, NodeId};
+use crate::Result;
 
-/// Why a command cannot be executed.
-pub(crate) type Refusal = Box<dyn std::error::Error>;
+/// The arguments of a command that were not used yet. Those with a key are options.
+pub(crate) struct Arguments<'a>(pub(crate) ArgumentConsumer<'a>);
 
-/// A command's arguments. Those with a key are options; each must be asked for, or [`finish`](Self::finish) fails.
-pub(crate) struct Arguments<'a> {
-    command: &'a Command,
-    used: Vec<bool>,
-}
-
-impl<'a> Arguments<'a> {
-    pub(crate) fn of(command: &'a Command) -> Self {
-        Self { command, used: vec![false; command.args.len()] }
+impl Arguments<'_> {
+    /// Takes the next argument without a key.
+    pub(crate) fn next<T: Parse>(&mut self) -> Result<Option<T>> {
+        self.0.next_pos().map(|argument| T::parse(&argument.value)).transpose()
     }
 
-    /// The next argument without a key.
-    pub(crate) fn next(&mut self) -> Option<&'a str> {
-        let position =
-            (0..self.used.len()).find(|at| !self.used[*at] && self.command.args[*at].key.is_none())?;
-        self.used[position] = true;
-        Some(&self.command.args[position].value)
+    pub(crate) fn require<T: Parse>(&mut self, what: &str) -> Result<T> {
+        Ok(self.next()?.ok_or_else(|| format!("{what} is missing"))?)
     }
 
-    pub(crate) fn require<T: Parse>(&mut self, what: &str) -> Result<T, Refusal> {
-        T::parse(self.next().ok_or_else(|| format!("say {what}"))?)
+    /// Takes all arguments without a key.
+    pub(crate) fn rest<T: Parse>(&mut self) -> Result<Vec<T>> {
+        self.0.rest_pos().iter().map(|argument| T::parse(&argument.value)).collect()
     }
 
-    /// All that are left without a key.
-    pub(crate) fn rest<T: Parse>(&mut self) -> Result<Vec<T>, Refusal> {
-        std::iter::from_fn(|| self.next()).map(T::parse).collect()
+    pub(crate) fn option<T: Parse>(&mut self, key: &str) -> Result<Option<T>> {
+        self.0.lookup(key).map(|argument| T::parse(&argument.value)).transpose()
     }
 
-    /// The option `key=…`; the last one if there are several.
-    pub(crate) fn option<T: Parse>(&mut self, key: &str) -> Result<Option<T>, Refusal> {
-        let mut found = None;
-        for (at, argument) in self.command.args.iter().enumerate() {
-            if argument.key.as_deref() == Some(key) {
-                self.used[at] = true;
-                found = Some(T::parse(&argument.value)?);
-            }
-        }
-        Ok(found)
+    /// Takes a list of nodes, or the word `all`.
+    pub(crate) fn nodes(&mut self, all: Vec<u64>) -> Result<Vec<u64>> {
+        let word: String = self.require("the node")?;
+        if word == "all" { Ok(all) } else { Vec::parse(&word) }
     }
 
-    /// `key.1=…` or, for all nodes, `key=…`.
-    pub(crate) fn option_of<T: Parse>(&mut self, key: &str, node: NodeId) -> Result<Option<T>, Refusal> {
-        let own = self.option(&format!("{key}.{}", node.0))?;
-        let all = self.option(key)?;
-        Ok(own.or(all))
-    }
-
-    /// All options that are left, in their order.
-    pub(crate) fn options_left(&mut self) -> Vec<(&'a str, &'a str)> {
-        let mut options = Vec::new();
-        for (at, argument) in self.command.args.iter().enumerate() {
-            if let (Some(key), false) = (&argument.key, self.used[at]) {
-                self.used[at] = true;
-                options.push((key.as_str(), argument.value.as_str()));
-            }
-        }
-        options
-    }
-
-    /// Refuses what nobody has asked for.
-    pub(crate) fn finish(&self) -> Result<(), Refusal> {
-        let unused = self.used.iter().position(|used| !used).map(|at| &self.command.args[at]);
-        unused.map_or(Ok(()), |argument| {
-            Err(format!("{} does not know {}", self.command.name, argument.name()).into())
+    /// Takes `[to…] [from=…] [type=…] [count=…]`. Without any of them, the filter selects all messages.
+    pub(crate) fn message_filter(&mut self) -> Result<impl FnMut(&Envelope) -> bool + use<>> {
+        let (to, from) = (self.rest::<NodeId>()?, self.option::<NodeId>("from")?);
+        let kind = self.option::<String>("type")?;
+        let mut turns = 0..self.option("count")?.unwrap_or(usize::MAX);
+        Ok(move |envelope: &Envelope| {
+            (to.is_empty() || to.contains(&envelope.to))
+                && from.is_none_or(|from| from == envelope.from)
+                && kind
+                    .as_deref()
+                    .is_none_or(|kind| envelope.message.to_string().split(' ').next() == Some(kind))
+                && turns.next().is_some()
         })
     }
+
+    /// Takes `voters="1 2 3" outgoing=… learners=…`. `nodes=3` stands for the voters 1 to 3.
+    pub(crate) fn membership(&mut self) -> Result<Membership> {
+        let numbered = (1..=self.option("nodes")?.unwrap_or(0)).map(NodeId).collect();
+        let incoming = self.option("voters")?.unwrap_or(numbered);
+        let (voters, learners) = (self.voters(incoming)?, self.option("learners")?.unwrap_or_default());
+        Ok(Membership { voters, learners, ..Membership::default() })
+    }
+
+    /// Takes `outgoing=…`, and joins these voters with the incoming ones.
+    pub(crate) fn voters(&mut self, incoming: Vec<NodeId>) -> Result<JointConfig> {
+        let outgoing: Vec<_> = self.option("outgoing")?.unwrap_or_default();
+        Ok(JointConfig { incoming: MajorityConfig::new(incoming), outgoing: MajorityConfig::new(outgoing) })
+    }
+
+    /// Takes `leave`, or the steps of a change in their order: `add-voter=4 remove=1 transition=explicit`.
+    pub(crate) fn change(&mut self) -> Result<ConfChange> {
+        let transition = self.option("transition")?.unwrap_or(Transition::Auto);
+        if self.next::<String>()?.as_deref() == Some("leave") {
+            return Ok(ConfChange::leave_joint());
+        }
+        let mut steps = Vec::new();
+        for argument in self.0.rest_key() {
+            let step = match argument.name() {
+                "add-voter" => ChangeStep::AddVoter,
+                "add-learner" => ChangeStep::AddLearner,
+                "remove" => ChangeStep::Remove,
+                other => return Err(format!("{other:?} is not a step of a change").into()),
+            };
+            steps.extend(Vec::parse(&argument.value)?.into_iter().map(step));
+        }
+        Ok(ConfChange::of(steps, transition))
+    }
 }
 
-/// What can be read from a word.
+/// A value that can be an argument.
 pub(crate) trait Parse: Sized {
-    fn parse(text: &str) -> Result<Self, Refusal>;
+    fn parse(text: &str) -> Result<Self>;
 }
 
-fn number<T: FromStr<Err: Display>>(text: &str) -> Result<T, Refusal> {
-    text.parse().map_err(|error| format!("{text:?} is no number: {error}").into())
-}
-
-macro_rules! parse_numbers {
-    ($($kind:ty => $make:expr),+ $(,)?) => {$(
+macro_rules! parse_from_str {
+    ($($kind:ty),+) => {$(
         impl Parse for $kind {
-            fn parse(text: &str) -> Result<Self, Refusal> {
-                number(text).map($make)
+            fn parse(text: &str) -> Result<Self> {
+                Ok(text.parse().map_err(|error| format!("{text:?}: {error}"))?)
             }
         }
     )+};
 }
 
-parse_numbers! {
-    u64 => |number| number,
-    u32 => |number| number,
-    i64 => |number| number,
-    usize => |number| number,
-    NodeId => NodeId,
-    LogIndex => LogIndex,
-}
+parse_from_str!(u64, u32, i64, usize, String);
 
-impl Parse for String {
-    fn parse(text: &str) -> Result<Self, Refusal> {
-        Ok(text.to_owned())
-    }
-}
-
-impl Parse for bool {
-    fn parse(text: &str) -> Result<Self, Refusal> {
-        match text {
-            "on" => Ok(true),
-            "off" => Ok(false),
-            other => Err(format!("{other:?} is neither on nor off").into()),
+macro_rules! parse_words {
+    ($kind:ty: $($word:literal => $value:expr),+) => {
+        impl Parse for $kind {
+            fn parse(text: &str) -> Result<Self> {
+                match text {
+                    $($word => Ok($value),)+
+                    _ => Err(format!("{text:?} is not one of {:?}", [$($word),+]).into()),
+                }
+            }
         }
+    };
+}
+
+parse_words!(bool: "on" => true, "off" => false);
+parse_words!(IoMode: "on" => Self::OnRequest, "off" => Self::AtOnce);
+parse_words!(Transition: "auto" => Self::Auto, "implicit" => Self::Implicit, "explicit" => Self::Explicit);
+parse_words!(SnapshotStatus: "arriving" => Self::InProgress, "arrived" => Self::Finish, "lost" => Self::Failure);
+
+impl Parse for NodeId {
+    fn parse(text: &str) -> Result<Self> {
+        u64::parse(text).map(Self)
     }
 }
 
 impl Parse for EntryId {
-    fn parse(text: &str) -> Result<Self, Refusal> {
+    fn parse(text: &str) -> Result<Self> {
         let (index, term) = text.split_once('@').ok_or("an entry is written index@term")?;
-        Ok(Self::new(number(term)?, number(index)?))
+        Ok(Self::new(u64::parse(term)?, u64::parse(index)?))
     }
 }
 
-/// Words with blanks between: `"1@1 2@1"`.
+/// A list is written with spaces: `"1@1 2@1"`.
 impl<T: Parse> Parse for Vec<T> {
-    fn parse(text: &str) -> Result<Self, Refusal> {
+    fn parse(text: &str) -> Result<Self> {
         text.split_whitespace().map(T::parse).collect()
     }
 }

@@ -1,107 +1,64 @@
-//! Memberships and majorities by themselves: what follows from a change, what is agreed, who is elected.
+//! The commands that need no nodes: they compute memberships, commit indexes and the results of elections.
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::{JointConfig, MajorityConfig, Membership, NodeId};
+use quorate_consensus::{ConfChange, JointConfig, MajorityConfig, Membership, NodeId};
 
-use crate::{
-    arguments::{Arguments, Parse, Refusal},
-    membership,
-};
+use crate::{Result, arguments::Arguments, show};
 
-#[derive(Default)]
-pub(crate) struct Arithmetic {
-    membership: Membership,
-}
-
-impl Arithmetic {
-    /// `membership voters="1 2 3" …`
-    pub(crate) fn start_from(&mut self, arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
-        self.membership = membership::parse_membership(arguments)?;
-        Ok(self.membership.to_string())
-    }
-
-    /// `change add-voter=4 …`: the next membership, or why there is none.
-    pub(crate) fn change(&mut self, arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
-        let change = membership::parse_change(arguments)?;
-        let shown = membership::show_change(&change);
-        Ok(match self.membership.after(&change) {
-            Ok(next) => {
-                self.membership = next;
-                format!("{shown} -> {}", self.membership)
-            }
-            Err(error) => format!("{shown}: {error} -> refuse"),
-        })
-    }
-
-    /// `committed "1 2 3" outgoing=… idx="5 _ 7"`: what these nodes, ascending, have reached; `_` is nothing.
-    pub(crate) fn committed(arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
-        let voters = voters(arguments)?;
-        let reached = answers::<u64>(&voters, arguments, "idx")?;
-        let agreed = voters.quorum_value(|node| reached.get(&node).copied().unwrap_or(0));
-        Ok(format!("{} -> {agreed}", show_answers(&voters, arguments, "idx")?))
-    }
-
-    /// `vote "1 2 3" outgoing=… votes="y n _"`: what they have answered, `_` is nothing yet.
-    pub(crate) fn vote(arguments: &mut Arguments<'_>) -> Result<String, Refusal> {
-        let voters = voters(arguments)?;
-        let answers = answers::<Answer>(&voters, arguments, "votes")?;
-        let has_quorum = |if_silent| {
-            voters.is_quorum(|node| answers.get(&node).map_or(if_silent, |answer| answer.granted))
-        };
-        let result = match (has_quorum(false), has_quorum(true)) {
-            (true, _) => "won",
-            (false, true) => "pending",
-            (false, false) => "lost",
-        };
-        Ok(format!("{} -> {result}", show_answers(&voters, arguments, "votes")?))
+/// Applies a change, and returns the new membership or the reason for the refusal.
+pub(crate) fn change(membership: &mut Membership, change: &ConfChange) -> String {
+    match membership.after(change) {
+        Ok(next) => {
+            *membership = next;
+            format!("{} -> {membership}", show::change(change))
+        }
+        Err(error) => format!("{}: {error} -> refuse", show::change(change)),
     }
 }
 
-fn voters(arguments: &mut Arguments<'_>) -> Result<JointConfig, Refusal> {
-    let incoming = arguments.require("who votes")?;
-    let outgoing = arguments.option("outgoing")?.unwrap_or_default();
-    Ok(JointConfig { incoming: MajorityConfig::new(incoming), outgoing: MajorityConfig::new(outgoing) })
+/// Runs `committed "1 2 3" outgoing=… idx="5 _ 7"`. A voter with `_` has no entries.
+pub(crate) fn committed(arguments: &mut Arguments<'_>) -> Result<String> {
+    let (voters, words) = answers(arguments, "idx", |word| word.parse::<u64>().is_ok())?;
+    let index = voters.quorum_value(|node| words[&node].parse::<u64>().unwrap_or(0));
+    Ok(format!("{} -> {index}", show_answers(&voters, &words)))
 }
 
-/// A word for each voter, ascending, each once.
-fn answers<T: Parse>(
-    voters: &JointConfig,
+/// Runs `vote "1 2 3" outgoing=… votes="y n _"`. A voter with `_` has not answered yet.
+pub(crate) fn vote(arguments: &mut Arguments<'_>) -> Result<String> {
+    let (voters, words) = answers(arguments, "votes", |word| word == "y" || word == "n")?;
+    let has_won = voters.is_quorum(|node| words[&node] == "y");
+    let can_win = voters.is_quorum(|node| words[&node] != "n");
+    let result = match (has_won, can_win) {
+        (true, _) => "won",
+        (false, true) => "pending",
+        (false, false) => "lost",
+    };
+    Ok(format!("{} -> {result}", show_answers(&voters, &words)))
+}
+
+/// Takes the voters, and the option `key`, which has a word for each of them in the order of their ids.
+fn answers(
     arguments: &mut Arguments<'_>,
     key: &str,
-) -> Result<BTreeMap<NodeId, T>, Refusal> {
-    let words = arguments.option::<Vec<String>>(key)?.unwrap_or_default();
-    let nodes: Vec<_> = voters.nodes().collect();
-    if words.len() != nodes.len() {
-        return Err(format!("{} nodes vote, and {} words stand after {key}", nodes.len(), words.len()).into());
+    is_valid: fn(&str) -> bool,
+) -> Result<(JointConfig, BTreeMap<NodeId, String>)> {
+    let incoming = arguments.require("the list of voters")?;
+    let voters = arguments.voters(incoming)?;
+    let words: Vec<String> = arguments.option(key)?.unwrap_or_default();
+    if words.len() != voters.nodes().count() || !words.iter().all(|word| word == "_" || is_valid(word)) {
+        return Err(format!("{key} needs one valid word for each voter").into());
     }
-    let given = nodes.into_iter().zip(words).filter(|(_, word)| word != "_");
-    given.map(|(node, word)| Ok((node, T::parse(&word)?))).collect()
+    let words = voters.nodes().zip(words).collect();
+    Ok((voters, words))
 }
 
-/// `n1=12 n2=5 | n2=5 n3=_`: each set with the words for its voters.
-fn show_answers(voters: &JointConfig, arguments: &mut Arguments<'_>, key: &str) -> Result<String, Refusal> {
-    let words = arguments.option::<Vec<String>>(key)?.unwrap_or_default();
-    let given: BTreeMap<_, _> = voters.nodes().zip(words).collect();
+/// Lists the incoming and the outgoing voters with their words: `n1=12 n2=5 | n2=5 n3=_`.
+fn show_answers(voters: &JointConfig, words: &BTreeMap<NodeId, String>) -> String {
     let show = |set: &MajorityConfig| {
-        let words = set.nodes().iter().map(|node| format!("{node}={}", given[node]));
-        words.collect::<Vec<_>>().join(" ")
+        let pairs: Vec<_> = set.nodes().iter().map(|node| format!("{node}={}", words[node])).collect();
+        if pairs.is_empty() { "nobody".to_owned() } else { pairs.join(" ") }
     };
-    let incoming =
-        if voters.incoming.nodes().is_empty() { "nobody".to_owned() } else { show(&voters.incoming) };
-    Ok(if voters.is_joint() { format!("{incoming} | {}", show(&voters.outgoing)) } else { incoming })
-}
-
-struct Answer {
-    granted: bool,
-}
-
-impl Parse for Answer {
-    fn parse(text: &str) -> Result<Self, Refusal> {
-        match text {
-            "y" => Ok(Self { granted: true }),
-            "n" => Ok(Self { granted: false }),
-            other => Err(format!("{other:?} is neither y nor n").into()),
-        }
-    }
+    let incoming = show(&voters.incoming);
+    if voters.is_joint() { format!("{incoming} | {}", show(&voters.outgoing)) } else { incoming }
 }

@@ -1,60 +1,48 @@
-//! The `cluster` command: nodes as a script wants to find them.
+//! The command `cluster`, which creates the nodes with their configurations and disks.
 
-use std::collections::BTreeMap;
-
-use quorate_consensus::{
-    Config, Entries, Entry, EntryId, HardState, LogIndex, MemStorage, Membership, NodeId, Ready, Snapshot,
-    SnapshotData, Storage, StorageWriter, Term,
-};
+use harness::{Cluster, IoMode, Node, command};
+use quorate_consensus::{Config, Entries, Entry, EntryId, HardState, LogIndex, MemStorage, NodeId, Term};
 use slog::Level;
 
 use crate::{
-    arguments::{Arguments, Refusal},
-    membership,
-    node::Server,
-    output::{Decisions, Journal},
+    Result,
+    arguments::{Arguments, Parse},
+    transcript::Transcript,
 };
 
-/// Members and, with `spare="4 5"`, nodes that know the initial membership and are not part of it; of the nodes in
-/// `uninitialized` they do not even know that.
-///
-/// Per node or, without the number, for all: `log.1="1@1 2@1" term.1=2 vote.1=3 commit.1=1 snapshot.1=5@1 slow.1=on`,
-/// and every field of the configuration under its name.
-pub(crate) fn found(
-    arguments: &mut Arguments<'_>,
-    journal: &Journal,
-) -> Result<BTreeMap<NodeId, Server>, Refusal> {
-    let membership = membership::parse_membership(arguments)?;
-    let spare = arguments.option::<Vec<NodeId>>("spare")?.unwrap_or_default();
-    let uninitialized = arguments.option::<Vec<NodeId>>("uninitialized")?.unwrap_or_default();
-    let trace = arguments.option("trace")?.unwrap_or(false);
-    let level = if trace { Level::Trace } else { Level::Debug };
-    let mut servers = BTreeMap::new();
-    for id in membership.members().chain(spare) {
-        let config = configure(arguments, id)?;
-        let knows_initial_members = !uninitialized.contains(&id);
-        let known = if knows_initial_members { membership.clone() } else { Membership::default() };
-        let storage = fill_storage(arguments, id, &known)?;
-        let mut server = Server::new(config, storage, known, Decisions::down_to(level), journal.clone());
-        server.is_slow = arguments.option_of("slow", id)?.unwrap_or(false);
-        servers.insert(id, server);
+pub(crate) fn cluster(arguments: &mut Arguments<'_>) -> Result<Transcript> {
+    let membership = arguments.membership()?;
+    let spare: Vec<NodeId> = arguments.option("spare")?.unwrap_or_default();
+    let uninitialized: Vec<NodeId> = arguments.option("uninitialized")?.unwrap_or_default();
+    let level = if arguments.option("trace")? == Some(true) { Level::Trace } else { Level::Debug };
+    let count = membership.members().count() + spare.len();
+    let logs = per_node::<Vec<EntryId>>(arguments, "log", count)?;
+    let (terms, votes) = (per_node(arguments, "term", count)?, per_node(arguments, "vote", count)?);
+    let (commits, io_modes) = (per_node(arguments, "commit", count)?, per_node(arguments, "slow", count)?);
+
+    let mut nodes = Vec::new();
+    for (at, config) in configs(arguments, count)?.into_iter().enumerate() {
+        let is_empty = uninitialized.contains(&config.id);
+        let disk = if is_empty { MemStorage::new() } else { MemStorage::with_membership(membership.clone()) };
+        let log = logs[at].as_deref().unwrap_or_default();
+        let entries: Vec<_> = log.iter().map(|id| Entry::command(*id, command(""))).collect();
+        disk.append(&Entries::try_from(entries)?)?;
+        let term = terms[at].map_or(log.last().map_or(Term::ZERO, |last| last.term), Term);
+        let commit = LogIndex(commits[at].unwrap_or(0));
+        disk.set_hard_state(HardState { term, vote: votes[at], commit, ..HardState::default() });
+        nodes.push(Node::new(config, disk, io_modes[at].unwrap_or(IoMode::AtOnce)));
     }
-    // The options of one node were asked for once for each of the others too.
-    arguments.finish()?;
-    for server in servers.values_mut() {
-        server.start(Some(server.storage.initial_state()?.snapshot_index))?;
-    }
-    Ok(servers)
+    Ok(Transcript::new(Cluster::from_nodes(nodes), level))
 }
 
-/// Entries leave memory as soon as they are applied, so that a compacted log is really gone.
-fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusal> {
-    let mut config = Config::new(id, id.0);
-    config.max_log_bytes_in_memory = 0;
+fn configs(arguments: &mut Arguments<'_>, count: usize) -> Result<Vec<Config>> {
+    // Entries leave the memory as soon as they are applied, so that a compacted log is really gone.
+    let new = |id| Config { max_log_bytes_in_memory: 0, ..Config::new(NodeId(id), id) };
+    let mut configs: Vec<_> = (1..).take(count).map(new).collect();
     macro_rules! set {
-        ($($key:literal => $($field:ident).+),+ $(,)?) => {$(
-            if let Some(value) = arguments.option_of($key, id)? {
-                config.$($field).+ = value;
+        ($($key:literal => $($field:ident).+ $(as $wrap:ident)?,)+) => {$(
+            for (config, value) in configs.iter_mut().zip(per_node(arguments, $key, count)?) {
+                config.$($field).+ = value$(.map($wrap))?.unwrap_or(config.$($field).+);
             }
         )+};
     }
@@ -73,31 +61,18 @@ fn configure(arguments: &mut Arguments<'_>, id: NodeId) -> Result<Config, Refusa
         "max-entry" => max_entry_bytes,
         "max-committed" => overrides.max_committed_bytes_per_ready,
         "memory" => max_log_bytes_in_memory,
+        "snapshot-ticks" => overrides.snapshot_ticks as Some,
+        "write-stall" => overrides.write_stall_ticks as Some,
     }
-    config.overrides.snapshot_ticks = arguments.option_of("snapshot-ticks", id)?;
-    config.overrides.write_stall_ticks = arguments.option_of("write-stall", id)?;
-    Ok(config)
+    Ok(configs)
 }
 
-fn fill_storage(
+/// Takes an option for each of `count` nodes. `key.1=…` is for node 1, and overrides `key=…`, which is for all nodes.
+fn per_node<T: Parse + Clone>(
     arguments: &mut Arguments<'_>,
-    id: NodeId,
-    initial_members: &Membership,
-) -> Result<MemStorage, Refusal> {
-    let mut storage = MemStorage::with_membership(initial_members.clone());
-    if let Some(last) = arguments.option_of::<EntryId>("snapshot", id)? {
-        let snapshot = Snapshot { last, membership: initial_members.clone(), data: SnapshotData::default() };
-        storage.write(&Ready { snapshot: Some(Box::new(snapshot)), ..Ready::default() })?;
-    }
-    let ids = arguments.option_of::<Vec<EntryId>>("log", id)?.unwrap_or_default();
-    let entries: Vec<_> = ids.into_iter().map(|id| Entry::command(id, bytes::Bytes::new())).collect();
-    storage.append(&Entries::try_from(entries)?)?;
-    let last = Storage::last_index(&storage)?;
-    storage.set_hard_state(HardState {
-        term: arguments.option_of("term", id)?.map_or(storage.term(last)?, Term),
-        vote: arguments.option_of("vote", id)?,
-        commit: arguments.option_of("commit", id)?.unwrap_or(LogIndex::ZERO),
-        ..HardState::default()
-    });
-    Ok(storage)
+    key: &str,
+    count: usize,
+) -> Result<Vec<Option<T>>> {
+    let common: Option<T> = arguments.option(key)?;
+    (1..=count).map(|id| Ok(arguments.option(&format!("{key}.{id}"))?.or_else(|| common.clone()))).collect()
 }

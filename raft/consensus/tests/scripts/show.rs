@@ -1,27 +1,61 @@
-//! How things are written down.
+//! Formats entries, Readys and the state of nodes for the output of scripts.
 
-use bytes::Bytes;
+use std::{collections::BTreeMap, fmt::Debug};
+
 use quorate_consensus::{
-    ConfChange, Entry, EntryKind, LogIndex, NodeId, Progress, ProgressState, Ready, Status, Storage,
+    ChangeStep, ConfChange, Entry, EntryKind, ForwardOutcome, HardState, LogIndex, MemStorage, NodeId,
+    Progress, ProgressState, ReadOutcome, Ready, Status, Storage, Transition,
 };
 
-use crate::{arguments::Refusal, membership, node::Server};
+use crate::Result;
 
-pub(crate) fn entry(entry: &Entry) -> String {
+fn entry(entry: &Entry) -> String {
     let what = match entry.kind() {
-        EntryKind::Normal => text(entry.data()),
+        EntryKind::Normal => String::from_utf8_lossy(entry.data()).into_owned(),
         EntryKind::Noop => "blank".to_owned(),
-        EntryKind::ConfChange => ConfChange::from_data(entry.data())
-            .map_or("?".to_owned(), |change| membership::show_change(&change)),
+        EntryKind::ConfChange => ConfChange::from_data(entry.data()).map_or("?".to_owned(), |it| change(&it)),
     };
     format!("{} {what}", entry.id).trim_end().to_owned()
 }
 
-fn text(data: &Bytes) -> String {
-    String::from_utf8_lossy(data).into_owned()
+pub(crate) fn change(change: &ConfChange) -> String {
+    if change.is_leave() {
+        return "leave".to_owned();
+    }
+    let mut words: Vec<_> = change
+        .steps
+        .iter()
+        .map(|step| match step {
+            ChangeStep::AddVoter(node) => format!("add-voter={}", node.0),
+            ChangeStep::AddLearner(node) => format!("add-learner={}", node.0),
+            ChangeStep::Remove(node) => format!("remove={}", node.0),
+        })
+        .collect();
+    match change.transition {
+        Transition::Auto if words.is_empty() => words.push("nothing".to_owned()),
+        Transition::Auto => {}
+        Transition::Implicit => words.push("transition=implicit".to_owned()),
+        Transition::Explicit => words.push("transition=explicit".to_owned()),
+    }
+    words.join(" ")
 }
 
-/// Everything in a Ready but the messages, in its order.
+fn node(node: Option<NodeId>) -> String {
+    node.map_or("nobody".to_owned(), |node| node.to_string())
+}
+
+fn hard_state(state: HardState) -> String {
+    format!("term={} vote={} commit={}", state.term, node(state.vote), state.commit)
+}
+
+/// Returns a line for the snapshot that a Ready restores, and one for the entries that it applies.
+pub(crate) fn applies(ready: &Ready) -> Vec<String> {
+    let restore = ready.restore.iter().map(|it| format!("restores snapshot {} ({})", it.last, it.membership));
+    let entries: Vec<_> = ready.committed_entries.iter().flatten().map(entry).collect();
+    restore.chain((!entries.is_empty()).then(|| format!("applies {}", entries.join(", ")))).collect()
+}
+
+/// Lists the work in a Ready, except for its messages.
 pub(crate) fn ready(ready: &Ready) -> String {
     let mut lines = vec![format!("takes Ready {}", ready.number)];
     if let Some(snapshot) = &ready.snapshot {
@@ -30,9 +64,8 @@ pub(crate) fn ready(ready: &Ready) -> String {
     for run in &ready.entries {
         lines.push(format!("write {run}"));
     }
-    if let Some(hard_state) = ready.hard_state {
-        let vote = hard_state.vote.map_or("nobody".to_owned(), |vote| vote.to_string());
-        lines.push(format!("write term={} vote={vote} commit={}", hard_state.term, hard_state.commit));
+    if let Some(state) = ready.hard_state {
+        lines.push(format!("write {}", hard_state(state)));
     }
     if ready.must_sync {
         lines.push("wait until that is durable".to_owned());
@@ -47,8 +80,7 @@ pub(crate) fn ready(ready: &Ready) -> String {
 }
 
 pub(crate) fn status(status: &Status) -> String {
-    let leader = status.leader.map_or("nobody".to_owned(), |leader| leader.to_string());
-    let vote = status.hard_state.vote.map_or("nobody".to_owned(), |vote| vote.to_string());
+    let (leader, vote) = (node(status.leader), node(status.hard_state.vote));
     let mut text = format!(
         "is {}, leader={leader} vote={vote} last={} durable={} commit={} applied={} {}",
         status.role,
@@ -84,9 +116,8 @@ fn window(progress: &Progress) -> String {
     }
 }
 
-/// What is on a server's disk: `1@1 2@1`, or what follows a snapshot.
-pub(crate) fn disk(server: &Server) -> Result<String, Refusal> {
-    let storage = &server.storage;
+/// Lists the snapshot, the entries and the hard state on a disk.
+pub(crate) fn disk(storage: &MemStorage) -> Result<String> {
     let (first, last) = (storage.first_index()?, storage.last_index()?);
     let mut words = Vec::new();
     if first > LogIndex(1) {
@@ -95,8 +126,43 @@ pub(crate) fn disk(server: &Server) -> Result<String, Refusal> {
     if first <= last {
         words.extend(storage.entries(first, last, usize::MAX)?.iter().map(entry));
     }
-    let hard_state = storage.hard_state();
-    let vote = hard_state.vote.map_or("nobody".to_owned(), |vote| vote.to_string());
-    words.push(format!("(term={} vote={vote} commit={})", hard_state.term, hard_state.commit));
-    Ok(words.join(", ").replace(", (", " ("))
+    Ok(format!("{} ({})", words.join(", "), hard_state(storage.hard_state())).trim_start().to_owned())
+}
+
+/// The ids of the reads and of the forwarded proposals of each node, oldest first.
+#[derive(Default)]
+pub(crate) struct Requests(BTreeMap<(u64, &'static str), Vec<String>>);
+
+impl Requests {
+    /// Returns `read 2` for the second read of a node. The real ids come from the seed, and mean nothing to a reader.
+    pub(crate) fn name(&mut self, id: u64, kind: &'static str, request: impl Debug) -> String {
+        let (known, request) = (self.0.entry((id, kind)).or_default(), format!("{request:?}"));
+        if !known.contains(&request) {
+            known.push(request.clone());
+        }
+        format!("{kind} {}", 1 + known.iter().take_while(|other| **other != request).count())
+    }
+
+    /// Returns a line for each forwarded proposal, read and transfer that ends with this Ready.
+    pub(crate) fn outcomes(&mut self, id: u64, ready: &Ready) -> Vec<String> {
+        let mut lines = Vec::new();
+        for forward in &ready.forwards {
+            let name = self.name(id, "forward", forward.id);
+            lines.push(match forward.outcome {
+                ForwardOutcome::Appended(entry) => format!("{name} -> {entry}"),
+                ForwardOutcome::Refused => format!("{name} -> refused"),
+                ForwardOutcome::StorageFull => format!("{name} -> refused, disk full"),
+                ForwardOutcome::Unknown => format!("{name} -> unknown"),
+            });
+        }
+        for read in &ready.reads {
+            let name = self.name(id, "read", read.id);
+            lines.push(match read.outcome {
+                ReadOutcome::At(index) => format!("{name} -> sees entry {index}"),
+                ReadOutcome::Lost => format!("{name} -> lost"),
+            });
+        }
+        lines.extend(ready.transfers.iter().map(|it| format!("transfer to {} -> {}", it.to, it.outcome)));
+        lines
+    }
 }
