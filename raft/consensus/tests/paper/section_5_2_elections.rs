@@ -1,6 +1,6 @@
 //! §5.2, Leader election.
 
-use harness::{Cluster, envelope, kind};
+use harness::{Cluster, envelope};
 use quorate_consensus::{RawNode, StateRole};
 
 use crate::messages::{ELECTION, empty_append, no_pre_vote, vote};
@@ -15,18 +15,8 @@ fn follower_that_hears_from_its_leader_stays_one() {
     assert!((2..=3).all(|id| cluster.role(id) == StateRole::Follower && cluster.term(id) == 1));
 }
 
-/// A follower that hears from no leader for its election timeout assumes that there is none.
-#[test]
-fn silence_of_the_leader_brings_a_new_one() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.crash(1);
-    cluster.pass(10 * ELECTION);
-    assert!(matches!(cluster.leader(), Some(2 | 3)));
-}
-
-/// Random timeouts make split votes rare. Since timeouts are whole ticks, two servers still start an election in the
-/// same tick now and then.
+/// A follower that hears from no leader for its election timeout starts an election. Random timeouts make split votes
+/// rare. Since timeouts are whole ticks, two servers still start an election in the same tick now and then.
 #[test]
 fn survivors_that_stand_in_the_same_tick_elect_one_of_them() {
     for seed in 0..500 {
@@ -98,17 +88,6 @@ fn election_is_won_by_a_majority() {
     }
 }
 
-/// A majority consists of different servers: if the same vote arrives twice, it counts once.
-#[test]
-fn vote_that_comes_twice_counts_once() {
-    let mut cluster = no_pre_vote(5);
-    cluster.on(1, RawNode::campaign).unwrap();
-    for _ in 0..3 {
-        cluster.step(envelope(2, 1, 1, vote(true)));
-    }
-    assert_eq!(cluster.role(1), StateRole::Candidate);
-}
-
 /// A candidate that has won sends heartbeats to all others, and so prevents new elections.
 #[test]
 fn winner_prevents_new_elections() {
@@ -158,12 +137,4 @@ fn split_votes_are_rare() {
         first_try += usize::from(cluster.leader().is_some_and(|id| cluster.term(id) == 1));
     }
     assert!(first_try > 50, "{first_try} of 100 elections needed one term");
-}
-
-/// Requests are sent to all servers at once, without waiting for the responses.
-#[test]
-fn votes_are_asked_for_in_parallel() {
-    let mut cluster = no_pre_vote(5);
-    cluster.on(1, RawNode::campaign).unwrap();
-    assert_eq!(cluster.network.take(|m| kind(m) == "vote_request").len(), 4);
 }

@@ -5,7 +5,8 @@ use quorate_consensus::{Entries, EntryId, LogIndex, Message, NodeId};
 
 use crate::messages::{append, heartbeat};
 
-/// A command is appended, sent to all servers, and applied when it is safely replicated.
+/// A command is appended, sent to all servers, and applied when it is safely replicated. This takes a single round of
+/// messages to a majority.
 #[test]
 fn command_is_applied_when_a_majority_has_it() {
     let mut cluster = Cluster::of(5);
@@ -122,17 +123,8 @@ fn no_append_is_refused_in_normal_operation() {
     cluster.assert_agreement();
 }
 
-/// The leader makes its followers' logs equal to its own, and overwrites conflicting entries.
-#[test]
-fn conflicting_entries_are_overwritten() {
-    let mut cluster = Cluster::with_logs(&[&[1, 3], &[1, 2, 2, 2], &[1]]);
-    cluster.elect(1);
-    cluster.pass(3);
-    assert_eq!(cluster.terms(2), [1, 3, 4]);
-}
-
-/// The leader finds the last entry that both logs have in common. The follower deletes everything after it, and gets
-/// the leader's entries.
+/// The leader overwrites conflicting entries. It finds the last entry that both logs have in common. The follower deletes
+/// everything after it, and gets the leader's entries.
 #[test]
 fn follower_is_put_right_from_the_last_common_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2, 4], &[1, 1, 2, 3], &[1]]);
@@ -165,7 +157,7 @@ fn one_refusal_skips_all_entries_of_a_term() {
 }
 
 /// A new leader takes no special action to restore consistency. The logs become equal through appends and their
-/// rejections.
+/// rejections. Entries keep their terms when a later leader replicates them (§5.4.2).
 #[test]
 fn logs_converge_by_appends_alone() {
     let mut cluster = Cluster::with_logs(&[&[1, 2, 3], &[1, 1], &[1, 2, 2]]);
@@ -173,17 +165,6 @@ fn logs_converge_by_appends_alone() {
     cluster.elect(1);
     cluster.settle();
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2, 3, 4]));
-}
-
-/// New entries are accepted and committed in a single round of messages to a majority.
-#[test]
-fn one_round_to_a_majority_commits() {
-    let mut cluster = Cluster::of(5);
-    cluster.elect(1);
-    cluster.propose(1, "a");
-    cluster.deliver(|m| m.to.0 == 2 || m.to.0 == 3);
-    cluster.deliver(|m| m.to.0 == 1);
-    assert_eq!(cluster.applied(1), ["a"]);
 }
 
 /// An append that begins below the follower's commit index is accepted up to there without a check. Deviation: the

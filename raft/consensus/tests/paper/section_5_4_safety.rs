@@ -67,15 +67,6 @@ fn copies_of_older_entries_are_not_counted() {
     assert_eq!(cluster.committed(1), 3);
 }
 
-/// §5.4.2: entries keep their terms when a later leader replicates them.
-#[test]
-fn older_entries_keep_their_terms() {
-    let mut cluster = Cluster::with_logs(&[&[1, 2, 2], &[1], &[1]]);
-    cluster.elect(1);
-    cluster.settle();
-    assert_eq!(cluster.terms(3), [1, 2, 2, 3]);
-}
-
 /// §5.4.3: the majority that has accepted an entry and the majority that elects a leader have a server in common, which
 /// refuses its vote.
 #[test]

@@ -89,7 +89,7 @@ fn granted_vote_restarts_the_timer() {
 }
 
 /// Candidates: at the beginning of an election, a candidate increments its term, votes for itself, and asks all others
-/// for their votes.
+/// for their votes. It does so in parallel, without waiting for responses (§5.2).
 #[test]
 fn candidate_votes_for_itself_and_asks_all_others() {
     let mut cluster = no_pre_vote(3);

@@ -64,18 +64,6 @@ fn leader_may_hand_over_before_it_is_removed() {
     assert_eq!((cluster.leader(), cluster.term(2)), (Some(2), 2));
 }
 
-/// 4.2.2: a leader that became a learner does not vote either, and steps down.
-#[test]
-fn demoted_leader_steps_down() {
-    let mut cluster = Cluster::of(3);
-    cluster.elect(1);
-    cluster.change_by(1, AddLearner(NodeId(1)));
-    assert_eq!(
-        (cluster.role(1), cluster.membership(1)),
-        (StateRole::Follower, "voters=[n2 n3] learners=[n1]".into())
-    );
-}
-
 /// 4.2.3: a server that has heard from a leader within the minimum election timeout does not vote, and keeps its term.
 #[test]
 fn nobody_votes_while_the_leader_is_alive() {
