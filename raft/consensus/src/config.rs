@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_sound_and_what_cannot_run_is_refused() {
+    fn defaults_are_valid_and_invalid_configs_are_refused() {
         let sound = Config::new(NodeId(1), 7);
         assert_eq!(sound.validate(), Ok(()));
         assert_eq!(Config { id: NodeId(0), ..sound }.validate(), Err(ConfigError::ZeroId));

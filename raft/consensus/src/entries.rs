@@ -276,7 +276,7 @@ mod tests {
     /// of the end, and the follower received entries with a gap.
     /// <https://github.com/logcabin/logcabin/issues/160>
     #[test]
-    fn b5_entries_with_a_gap_are_no_run() {
+    fn b5_entries_with_a_gap_are_refused() {
         assert!(run(&[(1, 1), (1, 3)]).is_err());
         assert!(run(&[(2, 1), (1, 2)]).is_err());
         assert!(run(&[(1, u64::MAX), (1, 0)]).is_err());
@@ -284,13 +284,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_takes_no_more_room_than_its_entries() {
+    fn run_is_at_most_one_word_larger_than_an_entry() {
         // A run of one lies beside its two reference counts, and the mark that it is one.
         assert!(size_of::<Run>() <= size_of::<Entry>() + size_of::<usize>());
     }
 
     #[test]
-    fn a_slice_is_what_lies_within_both_bounds() {
+    fn slice_returns_the_entries_within_both_bounds() {
         let entries = run(&[(1, 5), (1, 6), (2, 7)]).unwrap();
         assert_eq!(entries.slice(LogIndex(6), LogIndex(99)).to_string(), "[6@1 7@2]");
         assert_eq!(entries.slice(LogIndex(1), LogIndex(5)).to_string(), "[5@1]");
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_knows_where_it_begins_and_ends() {
+    fn run_reports_its_first_and_last_entry() {
         let entries = run(&[(1, 5), (1, 6), (2, 7), (2, 8)]).unwrap().slice(LogIndex(6), LogIndex(7));
         assert_eq!((entries.first_index(), entries.last_index()), (Some(LogIndex(6)), Some(LogIndex(7))));
         let furthest = run(&[(1, u64::MAX)]).unwrap();

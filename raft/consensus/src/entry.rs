@@ -238,12 +238,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_its_id_and_the_handle_of_its_bytes() {
+    fn entry_has_the_size_of_its_id_and_a_bytes_handle() {
         assert_eq!(size_of::<Entry>(), size_of::<EntryId>() + size_of::<Bytes>());
     }
 
     #[test]
-    fn an_entry_holds_what_was_proposed() {
+    fn entry_keeps_the_fields_of_its_proposal() {
         let id = EntryId::new(2, 7);
         for kind in [EntryKind::Normal, EntryKind::Noop, EntryKind::ConfChange] {
             for context in [Context::NONE, Context::new(Bytes::from_static(b"of whom"))] {
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forward_id_survives_its_way_through_a_context() {
+    fn forward_id_round_trips_through_a_context() {
         let id = ForwardId { origin: NodeId(3), sequence: u64::MAX };
         assert_eq!(ForwardId::from_context(&id.to_context()), Some(id));
         assert_eq!(ForwardId::from_context(&Context::new(Bytes::from_static(b"Qshort"))), None);

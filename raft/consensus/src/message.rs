@@ -312,7 +312,7 @@ mod tests {
     use super::Envelope;
 
     #[test]
-    fn an_envelope_is_moved_in_a_few_instructions() {
+    fn envelope_is_at_most_80_bytes() {
         assert!(size_of::<Envelope>() <= 80, "{}", size_of::<Envelope>());
     }
 }

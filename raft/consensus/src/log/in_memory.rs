@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_entry_of_a_batch_makes_room_for_as_many_as_the_last_batch_had() {
+    fn new_batch_reserves_the_capacity_of_the_previous_batch() {
         let mut runs = InMemoryLog::after(EntryId::ZERO);
         (1..=50).for_each(|index| runs.push(Entry::command(EntryId::new(1, index), "x")));
         runs.close();
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_leader_keeps_no_room_for_a_batch() {
+    fn idle_leader_reserves_no_capacity_for_a_batch() {
         let mut runs = InMemoryLog::after(EntryId::ZERO);
         for length in [1, 50, 50, 1, 1, 7] {
             let last = runs.last_id().index.0;
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_tail_leaves_what_precedes_it() {
+    fn replacing_the_tail_keeps_earlier_entries() {
         let mut runs = three_runs();
         runs.replace_tail(EntryId::new(1, 12), run(13..=13, 4));
         assert_eq!(runs.last_id(), EntryId::new(4, 13));
@@ -380,7 +380,7 @@ mod tests {
     /// same buffer.
     /// <https://github.com/etcd-io/etcd/issues/7746>
     #[test]
-    fn h6_what_is_released_is_oldest_first_and_no_more_than_allowed() {
+    fn h6_release_drops_the_oldest_entries_up_to_the_limit() {
         let mut runs = three_runs();
         runs.release(LogIndex(14), 0);
         assert_eq!(runs.base(), EntryId::new(2, 14), "15 and on are still needed");
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn h6_what_is_released_is_freed() {
+    fn h6_released_entries_are_freed() {
         let payload = Arc::new([0_u8; 1_000]);
         let mut runs = InMemoryLog::after(EntryId::ZERO);
         for index in 1..=10 {

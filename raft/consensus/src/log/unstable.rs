@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn c7_a_late_report_takes_nothing_back() {
+    fn c7_late_write_report_does_not_lower_the_durable_index() {
         let mut writes = Unstable::after(LogIndex(0));
         let first = writes.begin(LogIndex(1));
         let second = writes.begin(LogIndex(2));
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn c8_of_two_snapshots_under_way_the_first_makes_nothing_durable() {
+    fn c8_first_of_two_pending_snapshots_makes_nothing_durable() {
         let mut writes = Unstable::after(LogIndex(3));
         writes.install(LogIndex(10));
         let first = writes.begin(LogIndex(10));

@@ -40,7 +40,7 @@ fn b13_a_reordered_answer_leaves_next_beyond_matched() {
 }
 
 #[test]
-fn h5_an_append_that_nobody_answers_is_asked_for_once_a_heartbeat() {
+fn h5_unacknowledged_append_is_probed_once_per_heartbeat() {
     let mut progress = replicating(5, 9);
     progress.on_heartbeat_answered();
     assert_eq!(progress.take_empty_append(), None, "that heartbeat left before the append");
@@ -54,7 +54,7 @@ fn h5_an_append_that_nobody_answers_is_asked_for_once_a_heartbeat() {
 }
 
 #[test]
-fn an_append_that_is_answered_in_time_is_not_asked_for() {
+fn append_that_is_acknowledged_in_time_is_not_probed() {
     let mut progress = replicating(5, 9);
     progress.on_heartbeat_due();
     progress.on_accepted(LogIndex(8));
@@ -64,14 +64,14 @@ fn an_append_that_is_answered_in_time_is_not_asked_for() {
 }
 
 #[test]
-fn a_rejection_never_sends_the_leader_below_what_matches() {
+fn rejection_never_moves_the_next_index_below_the_match_index() {
     let mut progress = replicating(5, 9);
     assert_eq!(progress.on_rejected(LogIndex(8), LogIndex(1)), Rejection::Behind);
     assert_eq!(progress.next, LogIndex(6));
 }
 
 #[test]
-fn a_follower_that_lost_what_it_had_acknowledged_counts_for_no_more_than_it_holds() {
+fn match_index_is_reset_when_a_follower_lost_acknowledged_entries() {
     let mut progress = replicating(5, 6);
     let before = format!("{progress:?}");
     assert_eq!(progress.on_rejected(LogIndex(5), LogIndex(2)), Rejection::Acknowledged);
@@ -84,7 +84,7 @@ fn a_follower_that_lost_what_it_had_acknowledged_counts_for_no_more_than_it_hold
 }
 
 #[test]
-fn a_rejection_changes_nothing_while_a_snapshot_is_under_way() {
+fn rejection_is_ignored_while_a_snapshot_is_in_flight() {
     let mut progress = receiving();
     let before = format!("{progress:?}");
     assert_eq!(progress.on_rejected(LogIndex(9), LogIndex(3)), Rejection::Stale);
@@ -92,7 +92,7 @@ fn a_rejection_changes_nothing_while_a_snapshot_is_under_way() {
 }
 
 #[test]
-fn a_snapshot_is_lost_when_nothing_is_heard_of_it_and_not_when_it_is_slow() {
+fn snapshot_times_out_only_if_no_progress_is_reported() {
     let mut progress = receiving();
     for now in (4..40).step_by(4).map(Tick) {
         progress.tick_snapshot(now, 5);

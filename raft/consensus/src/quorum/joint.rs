@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_of_nobody_agrees_on_nothing() {
+    fn empty_joint_config_has_quorum_value_zero() {
         assert_eq!(joint(&[], &[]).quorum_value(|_| 9), 0);
     }
 }

@@ -117,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn nobody_holds_nothing_back() {
+    fn empty_voter_set_does_not_restrict_the_quorum() {
         assert_eq!(voters(0).quorum_value(|_| 0), None);
         assert!(voters(0).has_majority(|_| false));
     }
 
     proptest! {
         #[test]
-        fn b8_agreed_is_what_counting_voters_finds(values in prop::collection::vec(0_u64..6, 1..12)) {
+        fn b8_quorum_value_matches_a_naive_count(values in prop::collection::vec(0_u64..6, 1..12)) {
             let voters = voters(values.len() as u64);
             let reached = |node: NodeId| values[usize::try_from(node.0).unwrap() - 1];
             let by_counting = (0..6)
@@ -134,7 +134,7 @@ mod tests {
         }
 
         #[test]
-        fn an_election_is_decided_exactly_when_no_further_answer_can_change_it(
+        fn election_is_decided_exactly_when_no_further_vote_can_change_it(
             answers in prop::collection::vec(prop::option::of(any::<bool>()), 1..8),
         ) {
             let count = answers.len();

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_at_rest_when_every_follower_holds_all_and_knows_it() {
+    fn leader_can_quiesce_when_all_followers_are_caught_up() {
         let mut bench = Bench::leader();
         assert!(!bench.node.can_quiesce(NOBODY));
         bench.accept(2, 1);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_with_a_read_or_a_transfer_under_way_is_not_at_rest() {
+    fn leader_cannot_quiesce_during_a_read_or_a_transfer() {
         let mut bench = Bench::leader();
         bench.accept(2, 1);
         bench.accept(3, 1);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_at_rest_when_it_knows_its_leader_and_has_committed_its_whole_log() {
+    fn follower_can_quiesce_with_a_known_leader_and_a_committed_log() {
         let mut bench = Bench::new();
         assert!(!bench.node.can_quiesce(NOBODY), "nobody leads");
         let (previous, commit) = (crate::EntryId::ZERO, LogIndex(0));

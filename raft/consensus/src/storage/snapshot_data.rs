@@ -146,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn contents_elsewhere_are_read_when_asked_for() {
+    fn snapshot_source_is_read_on_demand() {
         let data = SnapshotData::from_source(Repeated(7, 3));
         assert_eq!((data.size(), &*data.to_bytes().unwrap()), (3, &[7, 7, 7][..]));
         assert_eq!(SnapshotData::from(data.to_bytes().unwrap()), SnapshotData::from(vec![7, 7, 7]));
     }
 
     #[test]
-    fn contents_elsewhere_are_equal_to_themselves_alone() {
+    fn snapshot_source_equals_only_its_clones() {
         let data = SnapshotData::from_source(Repeated(7, 3));
         assert_eq!(data, data.clone());
         assert_ne!(data, SnapshotData::from_source(Repeated(7, 3)));

@@ -132,7 +132,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn a_message_comes_out_as_it_went_in(
+    fn messages_round_trip(
         from in 1..u64::MAX,
         to in 1..u64::MAX,
         term in any::<u64>(),
@@ -163,7 +163,7 @@ pub(crate) fn sent(message: Message) -> Envelope {
 }
 
 #[test]
-fn a_command_of_no_bytes_is_not_taken_for_a_blank_entry() {
+fn empty_command_is_not_decoded_as_a_noop() {
     let entries = vec![Entry::noop(EntryId::new(3, 1)), Entry::command(EntryId::new(3, 2), Bytes::new())];
     let entries = Entries::try_from(entries).unwrap();
     let append = Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(0) };
@@ -172,7 +172,7 @@ fn a_command_of_no_bytes_is_not_taken_for_a_blank_entry() {
 
 /// raft-rs encodes the same message to these bytes. Field numbers and types must stay compatible.
 #[test]
-fn the_bytes_are_those_of_eraftpb() {
+fn encoding_matches_eraftpb() {
     let entries = Entries::try_from(vec![Entry::command(EntryId::new(3, 8), "x")]).unwrap();
     let append = Message::AppendRequest { previous: EntryId::new(2, 7), entries, commit: LogIndex(6) };
     let mut buffer = BytesMut::new();
@@ -191,7 +191,7 @@ fn the_bytes_are_those_of_eraftpb() {
 }
 
 #[test]
-fn what_no_node_sends_is_refused_with_the_reason() {
+fn invalid_messages_are_refused_with_a_reason() {
     let refused = |bytes: &'static [u8]| decode(Bytes::from_static(bytes)).unwrap_err();
     assert_eq!(refused(&[]), WireError::Nobody);
     assert_eq!(refused(&[0x10, 2, 0x18, 1]), WireError::UnknownType(0));
@@ -208,7 +208,7 @@ fn what_no_node_sends_is_refused_with_the_reason() {
 }
 
 #[test]
-fn data_of_a_snapshot_may_travel_by_itself() {
+fn snapshot_data_can_be_sent_separately() {
     let membership = Membership::of_voters([NodeId(1)]);
     let snapshot = Snapshot { last: EntryId::new(2, 5), membership, data: vec![1, 2, 3].into() };
     let with_data = sent(Message::SnapshotRequest { snapshot: Box::new(snapshot.clone()) });

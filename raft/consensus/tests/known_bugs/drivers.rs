@@ -190,7 +190,7 @@ fn restart_behind_the_snapshot_repeats_no_kept_change() {
 }
 
 #[test]
-fn removal_takes_effect_without_help_and_late_answers_are_ignored() {
+fn removal_takes_effect_automatically_and_late_answers_are_ignored() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     cluster.node(1).raw.propose("a").unwrap();
     cluster.node(1).raw.tick();
@@ -247,7 +247,7 @@ fn acknowledgement_waits_until_its_write_is_reported() {
 }
 
 #[test]
-fn repeated_answer_is_held_once_while_the_disk_hangs() {
+fn duplicate_response_is_queued_once_while_the_disk_hangs() {
     let mut cluster = Cluster::with_voters(&[1, 2, 3]);
     cluster.node(1).raw.propose("a").unwrap();
     let append = cluster.settle(&[1]).into_iter().find(|envelope| envelope.to == NodeId(3)).unwrap();
@@ -333,7 +333,7 @@ fn ready_of_another_node_is_an_error() {
 }
 
 #[test]
-fn ready_that_is_given_back_twice_or_reported_early_is_an_error() {
+fn ready_that_is_advanced_twice_or_reported_early_is_an_error() {
     let twice = |raw: &mut RawNode, ready: &Ready| raw.advance_append_async(ready);
     let early = |raw: &mut RawNode, ready: &Ready| raw.on_persist_ready(ready.number + 1);
     for mistake in [twice, early] {
@@ -388,7 +388,7 @@ fn read_that_is_answered_at_once_sees_the_latest_write() {
 }
 
 #[test]
-fn snapshot_is_refused_unless_the_state_is_certain_and_new() {
+fn snapshot_is_created_only_if_the_applied_index_is_known_and_new() {
     let mut cluster = Cluster::with_voters(&[1]);
     assert_eq!(cluster.node(2).raw.create_snapshot("").unwrap(), None, "it does not know the members");
     let node = cluster.node(1);

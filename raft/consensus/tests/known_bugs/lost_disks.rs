@@ -31,7 +31,7 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
 /// <https://github.com/nexi-lab/nexus/issues/3939>
 /// <https://github.com/databendlabs/openraft/issues/2002>
 #[test]
-fn c17_wiped_node_elects_nobody() {
+fn c17_wiped_node_neither_votes_nor_campaigns() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
     cluster.crash(1);
     cluster.heal();

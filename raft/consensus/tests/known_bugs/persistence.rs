@@ -214,7 +214,7 @@ fn c22_read_at_a_node_that_came_back() {
 /// <https://github.com/canonical/raft/issues/199>
 /// <https://github.com/sofastack/sofa-jraft/issues/806>
 #[test]
-fn c23_tail_is_replaced_over_several_writes_under_way() {
+fn c23_tail_is_replaced_while_several_writes_are_in_flight() {
     let append = |from, term, previous, entries| {
         envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
     };

@@ -60,7 +60,7 @@ fn b10_write_ends_when_its_entry_is_replaced() {
 /// the data changed during the write.
 /// <https://github.com/etcd-io/raft/issues/33>
 #[test]
-fn b15_what_a_ready_holds_never_changes() {
+fn b15_entries_in_a_ready_are_immutable() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     let mut held = Vec::new();

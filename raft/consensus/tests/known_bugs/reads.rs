@@ -339,7 +339,7 @@ impl SlowNetwork {
 /// An earlier version of this library had this bug: a follower gave up a read after an election timeout, although each
 /// round trip may take almost that long.
 #[test]
-fn f11_reads_succeed_on_every_network_that_keeps_its_leader() {
+fn f11_follower_reads_succeed_on_a_slow_network() {
     for voters in [3, 5, 7] {
         for latency in 1..=4 {
             let mut network = SlowNetwork::new(voters, latency);

@@ -119,7 +119,7 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
 /// D4: A single Ready contained both a snapshot and committed entries. It was not defined which of them to apply first.
 /// <https://github.com/etcd-io/etcd/issues/14721>
 #[test]
-fn d4_no_entries_to_apply_beside_a_snapshot() {
+fn d4_ready_with_a_snapshot_has_no_committed_entries() {
     let mut cluster = Cluster::of(3);
     let raw = cluster.node(1).raw();
     let entries =
@@ -303,7 +303,7 @@ fn d14_refused_snapshot_leaves_nothing_behind() {
 /// <https://github.com/canonical/raft/commit/2a38d3d>
 /// <https://github.com/databendlabs/openraft/commit/eed681d5>
 #[test]
-fn d15_nobody_is_elected_while_installing() {
+fn d15_node_does_not_campaign_while_it_installs_a_snapshot() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 5)));

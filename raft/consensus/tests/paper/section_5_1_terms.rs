@@ -44,7 +44,7 @@ fn every_message_carries_the_term() {
 
 /// A leader with an old term becomes a follower as soon as it learns of a newer one.
 #[test]
-fn outdated_leader_follows() {
+fn leader_with_an_old_term_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -81,7 +81,7 @@ fn term_survives_a_crash() {
 
 /// The leader handles all requests of clients. A follower forwards them to the leader.
 #[test]
-fn follower_passes_a_command_on_to_the_leader() {
+fn follower_forwards_a_command_to_the_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     assert!(matches!(cluster.propose(2, "a"), Proposed::Forwarded(_)));

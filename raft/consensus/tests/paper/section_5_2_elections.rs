@@ -18,7 +18,7 @@ fn follower_that_hears_from_its_leader_stays_one() {
 /// A follower that hears from no leader for its election timeout starts an election. Random timeouts make split votes
 /// rare. Since timeouts are whole ticks, two servers still start an election in the same tick now and then.
 #[test]
-fn survivors_that_stand_in_the_same_tick_elect_one_of_them() {
+fn followers_elect_a_new_leader_within_two_election_timeouts() {
     for seed in 0..500 {
         let mut cluster = Cluster::with_config(3, |config| config.seed = 4 * seed + config.id.0);
         cluster.elect(1);
@@ -49,7 +49,7 @@ fn election_timeout_lies_between_once_and_twice_the_configured_one() {
 
 /// Each candidate chooses a new random timeout at the beginning of an election.
 #[test]
-fn timeout_is_drawn_anew_for_each_election() {
+fn election_timeout_is_randomized_for_each_election() {
     let mut cluster = no_pre_vote(3);
     let waits: Vec<_> = (0..20)
         .map(|_| {

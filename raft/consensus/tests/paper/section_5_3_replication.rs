@@ -39,7 +39,7 @@ fn appends_are_sent_again_until_they_arrive() {
 
 /// This continues after the client has its answer: the leader also replicates the entry to the remaining followers.
 #[test]
-fn slow_follower_holds_up_nobody_and_catches_up() {
+fn slow_follower_does_not_delay_commits_and_catches_up() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.hold_writes(3);
@@ -54,7 +54,7 @@ fn slow_follower_holds_up_nobody_and_catches_up() {
 
 /// Each entry contains a command, and the term in which the leader received it.
 #[test]
-fn entry_bears_the_term_of_its_leader() {
+fn entry_has_the_term_of_its_leader() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -87,7 +87,7 @@ fn followers_learn_the_commit_index_from_appends() {
 
 /// Heartbeats contain it too, but only up to the entries that the follower is known to have.
 #[test]
-fn heartbeat_tells_only_of_what_the_follower_holds() {
+fn heartbeat_commit_index_is_limited_to_the_match_index() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("append_request");
@@ -126,7 +126,7 @@ fn no_append_is_refused_in_normal_operation() {
 /// The leader overwrites conflicting entries. It finds the last entry that both logs have in common. The follower deletes
 /// everything after it, and gets the leader's entries.
 #[test]
-fn follower_is_put_right_from_the_last_common_entry() {
+fn follower_log_is_overwritten_after_the_last_common_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2, 4], &[1, 1, 2, 3], &[1]]);
     cluster.elect(1);
     cluster.pass(3);

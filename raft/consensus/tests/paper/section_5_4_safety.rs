@@ -70,7 +70,7 @@ fn copies_of_older_entries_are_not_counted() {
 /// §5.4.3: the majority that has accepted an entry and the majority that elects a leader have a server in common, which
 /// refuses its vote.
 #[test]
-fn voter_in_both_majorities_refuses_whoever_lacks_the_entry() {
+fn voter_in_both_majorities_rejects_a_candidate_without_the_entry() {
     for holder in 2..=5 {
         // n1 and two others have the entry that n1 has committed, and the candidate does not.
         let mut cluster = Cluster::of(5);

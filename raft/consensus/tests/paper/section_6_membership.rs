@@ -45,7 +45,7 @@ fn configuration_is_an_entry_of_the_log() {
 /// Deviation: in the paper, a server uses a configuration as soon as it is in its log. Here, a node uses it after
 /// applying it.
 #[test]
-fn change_is_in_force_when_it_is_applied() {
+fn change_takes_effect_when_it_is_applied() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.try_change(1, &old_to_new(Transition::Explicit)).unwrap();
@@ -150,7 +150,7 @@ fn leaving_needs_both_majorities() {
 
 /// C_new: when it is committed, the old servers are not needed any more, and can be shut down.
 #[test]
-fn old_servers_may_go_once_the_new_configuration_is_committed() {
+fn old_servers_can_stop_once_the_new_configuration_is_committed() {
     let mut cluster = joint();
     leave(&mut cluster);
     cluster.crash(2);
@@ -162,7 +162,7 @@ fn old_servers_may_go_once_the_new_configuration_is_committed() {
 
 /// If the leader crashes in between, the next leader finds the joint configuration in its log, and leaves it.
 #[test]
-fn change_outlives_its_leader() {
+fn next_leader_completes_a_joint_change() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.try_change(1, &old_to_new(Transition::Implicit)).unwrap();
@@ -190,7 +190,7 @@ fn learner_receives_the_log_and_does_not_count() {
 
 /// First issue: non-voting members are not asked for votes, and do not start elections.
 #[test]
-fn learner_is_not_asked_and_does_not_stand() {
+fn learner_gets_no_vote_requests_and_does_not_campaign() {
     let mut cluster = Cluster::with_learners(3, 1);
     cluster.on(1, RawNode::campaign).unwrap();
     assert!(cluster.network.in_flight.iter().all(|m| m.to.0 != 4));
@@ -228,7 +228,7 @@ fn leader_outside_the_new_configuration_steps_down() {
 
 /// Second issue: before it steps down, the removed leader tells the others that C_new is committed.
 #[test]
-fn outgoing_leader_tells_the_others() {
+fn removed_leader_sends_the_commit_index_before_it_steps_down() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.try_change(1, &ConfChange::single(Remove(NodeId(1)))).unwrap();
@@ -257,7 +257,7 @@ fn removed_server_does_not_disrupt() {
 
 /// Third issue: normal elections are not affected, because each server waits for an election timeout anyway.
 #[test]
-fn request_after_a_timeout_of_silence_is_heard() {
+fn vote_request_is_answered_once_the_leader_has_timed_out() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for (ticks, said) in [(ELECTION - 1, 0), (1, 1)] {

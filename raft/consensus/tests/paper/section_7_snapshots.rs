@@ -51,7 +51,7 @@ fn uncommitted_entries_are_not_compacted() {
 
 /// A snapshot contains the index and term of the last entry that it replaces, to check the next append.
 #[test]
-fn snapshot_knows_its_last_entry() {
+fn snapshot_contains_its_last_index_and_term() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -177,7 +177,7 @@ fn snapshot_is_acknowledged_when_it_is_durable() {
 
 /// InstallSnapshot 5: a snapshot that is older than the server's state has no effect.
 #[test]
-fn snapshot_that_holds_less_is_ignored() {
+fn stale_snapshot_is_ignored() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[], &[]]);
     cluster.step(agreement(3));
     cluster.step(envelope(2, 1, 1, crate::messages::heartbeat(3)));
@@ -187,7 +187,7 @@ fn snapshot_that_holds_less_is_ignored() {
 
 /// InstallSnapshot 6: if the log contains the snapshot's last entry, the entries after it are kept.
 #[test]
-fn snapshot_of_what_the_log_has_changes_nothing_but_the_commit() {
+fn snapshot_that_matches_the_log_only_advances_the_commit_index() {
     let mut cluster = Cluster::with_logs(&[&[1, 2, 2], &[], &[]]);
     cluster.step(snapshot(EntryId::new(2, 2)));
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 2, 2], 2));
@@ -206,7 +206,7 @@ fn snapshot_replaces_a_log_that_differs() {
 
 /// InstallSnapshot 8: the snapshot also replaces the server's membership.
 #[test]
-fn snapshot_brings_its_membership() {
+fn snapshot_replaces_the_membership() {
     let mut cluster = Cluster::of(5);
     cluster.step(snapshot(EntryId::new(3, 9)));
     assert_eq!(cluster.membership(1), "voters=[n1 n2 n3]");
@@ -214,7 +214,7 @@ fn snapshot_brings_its_membership() {
 
 /// A snapshot is also a sign that the leader is alive, like an append.
 #[test]
-fn snapshot_shows_the_leader() {
+fn candidate_follows_the_sender_of_a_snapshot() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
     cluster.restart_with(1, 4, None, 0);
     cluster.on(1, RawNode::campaign).unwrap();

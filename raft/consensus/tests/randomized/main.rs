@@ -85,7 +85,7 @@ fn play_batch(seeds: &[u64]) -> Counts {
 }
 
 #[test]
-fn random_schedules_break_no_promise_and_end_in_agreement() {
+fn random_schedules_keep_all_invariants_and_converge() {
     let seeds: Vec<_> = replay::seeds(SEEDS).collect();
     let mut counts = Counts::default();
     seeds.chunks(BATCH).for_each(|batch| counts.add(&play_batch(batch)));
@@ -97,7 +97,7 @@ fn random_schedules_break_no_promise_and_end_in_agreement() {
 }
 
 #[test]
-fn a_seed_played_twice_gives_the_same_trace() {
+fn same_seed_gives_the_same_trace() {
     for seed in [1, 2, 3, 77] {
         assert_eq!(play(seed).trace(), play(seed).trace(), "seed {seed}");
     }

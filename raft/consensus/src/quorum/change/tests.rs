@@ -83,7 +83,7 @@ fn check(membership: &Membership) -> Result<(), TestCaseError> {
 
 proptest! {
     #[test]
-    fn whatever_is_changed_the_membership_stays_sound(
+    fn membership_stays_valid_after_any_change(
         initial_members in any_initial_members(),
         changes in prop::collection::vec(any_change(), 1..12),
     ) {
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn a_single_step_leads_where_the_joint_way_leads(initial_members in any_membership(), step in any_step()) {
+    fn simple_and_joint_changes_give_the_same_membership(initial_members in any_membership(), step in any_step()) {
         let simple = initial_members.after(&ConfChange::single(step));
         let joint = initial_members.after(&ConfChange::of([step], Transition::Explicit));
         let joint = joint.and_then(|joint| joint.after(&ConfChange::leave_joint()));
@@ -115,7 +115,7 @@ proptest! {
     }
 
     #[test]
-    fn the_outcome_is_that_of_the_steps_one_by_one(initial_members in any_initial_members(), change in any_change()) {
+    fn change_equals_its_steps_applied_in_order(initial_members in any_initial_members(), change in any_change()) {
         prop_assume!(!change.is_leave());
         let Ok(next) = initial_members.after(&change) else { return Ok(()) };
         let next = if next.voters.is_joint() { next.after(&ConfChange::leave_joint()).unwrap() } else { next };
@@ -135,7 +135,7 @@ proptest! {
     }
 
     #[test]
-    fn a_joint_membership_is_only_left(membership in any_membership(), change in any_change()) {
+    fn joint_membership_allows_no_change_except_leaving(membership in any_membership(), change in any_change()) {
         match membership.after(&change) {
             Ok(next) => prop_assert!(!membership.voters.is_joint() || (change.is_leave() && !next.voters.is_joint())),
             Err(ChangeError::AlreadyJoint) => prop_assert!(membership.voters.is_joint()),
@@ -145,12 +145,12 @@ proptest! {
     }
 
     #[test]
-    fn a_change_is_read_back_as_it_was_written(change in any_change()) {
+    fn change_round_trips_through_its_encoding(change in any_change()) {
         prop_assert_eq!(ConfChange::from_data(&change.to_data()), Some(change));
     }
 
     #[test]
-    fn any_bytes_are_a_change_or_none(data in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn decoding_arbitrary_bytes_as_a_change_does_not_panic(data in prop::collection::vec(any::<u8>(), 0..40)) {
         let data = Bytes::from(data);
         if let Some(change) = ConfChange::from_data(&data) {
             prop_assert_eq!(change.to_data(), data);
@@ -159,7 +159,7 @@ proptest! {
 }
 
 #[test]
-fn nothing_follows_from_no_membership() {
+fn empty_membership_refuses_all_changes() {
     let nobody = Membership::default();
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(1)));
     assert_eq!(nobody.after(&change), Err(ChangeError::NotBootstrapped));
@@ -167,7 +167,7 @@ fn nothing_follows_from_no_membership() {
 }
 
 #[test]
-fn a_step_of_node_0_is_refused_and_if_committed_it_is_none() {
+fn step_for_node_0_is_refused_or_ignored_if_committed() {
     let membership = Membership::of_voters([NodeId(1)]);
     let change = |transition| {
         ConfChange::of([ChangeStep::Remove(NodeId(0)), ChangeStep::AddVoter(NodeId(2))], transition)

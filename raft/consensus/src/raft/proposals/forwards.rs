@@ -265,7 +265,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn i2_a_proposal_is_new_once(start in any::<u64>(), steps in prop::collection::vec(0_u64..300, 1..200)) {
+        fn i2_duplicate_proposal_is_detected(start in any::<u64>(), steps in prop::collection::vec(0_u64..300, 1..200)) {
             let mut window = SequenceWindow::at(start);
             let mut seen = HashSet::from([start]);
             for step in steps {
@@ -275,7 +275,7 @@ mod tests {
         }
 
         #[test]
-        fn i2_a_proposal_is_taken_once_whatever_life_it_is_of(
+        fn i2_proposal_is_accepted_once_across_follower_restarts(
             ids in prop::collection::vec((0_u64..4, 0_u64..50), 1..300)
         ) {
             let mut accepted = AcceptedForwards::default();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_from_far_below_is_taken_for_seen() {
+    fn sequence_number_below_the_window_counts_as_seen() {
         let mut window = SequenceWindow::at(10_000);
         assert!(!window.is_new(10_000 - SequenceWindow::SIZE));
         assert!(window.is_new(10_001 - SequenceWindow::SIZE));
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn i2_a_life_that_another_seems_to_have_replaced_goes_on() {
+    fn i2_new_proposals_of_an_earlier_boot_are_still_accepted() {
         let mut accepted = AcceptedForwards::default();
         accepted.take(of_boot(7, 5));
         accepted.take(of_boot(8, 0));
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn i2_lives_without_number_take_no_memory_without_bound() {
+    fn i2_memory_is_bounded_for_any_number_of_boots() {
         let mut accepted = AcceptedForwards::default();
         let max = AcceptedForwards::BOOTS_MAX as u64;
         assert!((0..max).all(|boot| accepted.take(of_boot(boot, 0)) == Acceptance::New));

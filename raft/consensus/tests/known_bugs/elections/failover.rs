@@ -64,7 +64,7 @@ fn a23_three_nodes_fail_over_without_a_tick_in_any_order() {
 }
 
 #[test]
-fn a23_five_nodes_take_turns_and_need_one_election() {
+fn a23_five_nodes_fail_over_with_one_election() {
     // n5 asks first, and needs two of the others. If it is behind them, n4 has the next turn, and then n3.
     let cases = [(&[][..], 5, 0), (&[2], 5, 0), (&[2, 3, 4], 4, 2), (&[2, 3], 3, 4)];
     for order in orders(&[2, 3, 4, 5]) {
@@ -78,7 +78,7 @@ fn a23_five_nodes_take_turns_and_need_one_election() {
 }
 
 #[test]
-fn a23_two_turns_that_overlap_do_not_split_the_votes() {
+fn a23_overlapping_campaigns_do_not_split_the_vote() {
     let mut cluster = led_by_n1(3, |_| {});
     cluster.crash(1);
     for id in [2, 3] {

@@ -234,7 +234,7 @@ fn a19_vote_is_granted_again_to_the_same_candidate() {
 /// <https://github.com/databendlabs/openraft/commit/5e15946d>
 /// <https://github.com/hashicorp/raft/commit/cda1ee8>
 #[test]
-fn a21_election_timers_stay_spread() {
+fn a21_election_timeouts_stay_randomized() {
     const NODES: u64 = 20;
     const TICKS: u32 = 5000;
     // The nodes have consecutive seeds, start in the same tick, and cannot reach each other.

@@ -58,7 +58,7 @@ fn transfer_is_cancelled_or_redirected() {
 /// <https://github.com/redpanda-data/redpanda/issues/2606>
 /// <https://github.com/hashicorp/raft/issues/581>
 #[test]
-fn g2_clients_go_on_writing() {
+fn g2_transfer_succeeds_while_clients_keep_writing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(2);

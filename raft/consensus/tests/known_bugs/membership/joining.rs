@@ -8,7 +8,7 @@ const ELECTION: u32 = 10;
 /// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who the voters
 /// were. When n1 stopped, they elected nobody.
 #[test]
-fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
+fn nodes_that_join_with_empty_storage_survive_the_loss_of_the_first() {
     let mut cluster = Cluster::with_spares(1, 4);
     (2..=5).for_each(|id| cluster.start_empty(id));
     cluster.elect(1);
@@ -29,7 +29,7 @@ fn nodes_that_join_with_empty_storage_go_on_without_the_first_one() {
 
 /// The log decides who the members are, even if a new node was given other voters than the initial ones.
 #[test]
-fn node_that_joins_with_other_voters_in_its_storage_learns_the_true_ones() {
+fn joining_node_with_wrong_initial_voters_learns_them_from_the_log() {
     let mut cluster = Cluster::with_spares(2, 2);
     let storage = MemStorage::with_voters([3, 4, 5].map(NodeId));
     *cluster.node(4) = Node::new(Config::new(NodeId(4), 4), storage, IoMode::AtOnce);

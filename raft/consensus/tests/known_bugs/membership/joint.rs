@@ -194,7 +194,7 @@ fn e9_removed_leader_has_a_longer_log_than_its_successor() {
 /// The opposite case: the new voter has the longer log, but does not know that it is a voter. The other voter knows it,
 /// but cannot be elected without the new voter's vote.
 #[test]
-fn e9_new_voter_learns_of_it_from_a_candidate() {
+fn e9_new_voter_learns_of_its_promotion_from_a_candidate() {
     let mut cluster = Cluster::with_spares(1, 1);
     cluster.elect(1);
     cluster.change_by(1, add_learner(2));

@@ -59,7 +59,7 @@ fn e1_two_leaders_change_the_same_membership() {
 /// <https://github.com/etcd-io/raft/issues/458>
 /// <https://github.com/etcd-io/raft/issues/469>
 #[test]
-fn e2_committed_changes_that_are_not_applied_bar_a_campaign() {
+fn e2_unapplied_committed_changes_prevent_a_campaign() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.hold_writes(3);
@@ -255,7 +255,7 @@ fn e12_both_sides_of_a_partition_change_the_membership() {
 /// <https://github.com/cockroachdb/cockroach/issues/105797>
 /// <https://github.com/etcd-io/etcd/issues/8373>
 #[test]
-fn e13_refused_change_is_an_error_and_no_entry() {
+fn e13_refused_change_returns_an_error_and_appends_nothing() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.settle();

@@ -49,7 +49,7 @@ fn d7_membership_is_kept_across_two_snapshots() {
 /// In another implementation, an uncommitted membership change stayed in effect although a snapshot had replaced the
 /// log.
 #[test]
-fn d7_change_that_was_never_committed_ends_with_the_log() {
+fn d7_snapshot_discards_an_uncommitted_change() {
     let mut cluster = forgetful(1);
     cluster.elect(1);
     cluster.isolate(1);
@@ -146,7 +146,7 @@ fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
 /// <https://github.com/tikv/raft-rs/issues/269>
 /// <https://github.com/databendlabs/openraft/commit/39690593>
 #[test]
-fn d12_learner_stays_one_when_a_snapshot_tells_of_another_promotion() {
+fn d12_snapshot_that_promotes_one_learner_does_not_promote_another() {
     let mut cluster = forgetful(2);
     cluster.elect(1);
     for step in [add_learner(4), add_learner(5)] {

@@ -10,7 +10,7 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries, co
 /// J6: A follower acknowledged its complete log, including entries that the leader had not yet compared with its own.
 /// <https://github.com/microsoft/CCF/issues/6001>
 #[test]
-fn j6_acknowledgement_reaches_no_further_than_the_append() {
+fn j6_follower_acknowledges_only_up_to_the_end_of_the_append() {
     // Only n3 has its entry. Then n2 leads term 2, elected by n1.
     let mut cluster = Cluster::with_logs(&[&[], &[], &[1]]);
     (1..=2).for_each(|id| cluster.restart_with(id, 1, None, 0));
@@ -28,7 +28,7 @@ fn j6_acknowledgement_reaches_no_further_than_the_append() {
 /// <https://github.com/rabbitmq/ra/issues/508>
 /// <https://github.com/apache/kafka/issues/13230>
 #[test]
-fn j7_commit_reaches_no_further_than_the_append() {
+fn j7_follower_commits_only_up_to_the_end_of_the_append() {
     let mut cluster = Cluster::with_logs(&[&[1; 8], &[1; 4], &[1; 4]]);
     cluster.step(append(2, 1, 2, EntryId::new(1, 4), Entries::EMPTY, 8));
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (4, 4));
@@ -58,7 +58,7 @@ fn j8_append_of_known_entries_is_followed_by_the_next() {
 /// <https://github.com/rabbitmq/ra/commit/39490978>
 /// <https://github.com/ClickHouse/ClickHouse/issues/102629>
 #[test]
-fn j10_durable_index_goes_back_with_the_log() {
+fn j10_truncation_lowers_the_durable_index() {
     let mut cluster = Cluster::with_logs(&[&[1; 10], &[1; 5], &[1; 5]]);
     cluster.hold_writes(1);
     let replace = append(2, 1, 2, EntryId::new(1, 5), run_after(5, &[2; 5]), 5);

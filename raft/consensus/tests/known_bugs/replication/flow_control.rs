@@ -65,7 +65,7 @@ fn batch_of_commands_is_accepted_completely_or_not_at_all() {
 /// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term was
 /// subtracted without having been added.
 #[test]
-fn h1_blank_entry_is_no_proposal() {
+fn h1_noop_entry_does_not_count_as_uncommitted_bytes() {
     let mut cluster = Cluster::of(3);
     cluster.lose("append_request");
     cluster.elect(1);
@@ -208,7 +208,7 @@ fn h5_lost_appends_are_sent_again() {
 /// that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries were sent again and
 /// again to followers that were only busy writing.
 #[test]
-fn h5_heartbeats_of_reads_send_nothing_again() {
+fn h5_heartbeats_for_reads_cause_no_retransmission() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     (2..=3).for_each(|id| cluster.hold_writes(id));
@@ -228,7 +228,7 @@ fn h5_heartbeats_of_reads_send_nothing_again() {
 
 /// When the leader began to probe, a delayed acknowledgement from before opened the whole window at once.
 #[test]
-fn h5_late_acknowledgement_ends_no_probe() {
+fn h5_late_acknowledgement_does_not_end_probing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");

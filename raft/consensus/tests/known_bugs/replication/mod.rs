@@ -58,7 +58,7 @@ fn b1_entry_of_an_earlier_term_on_a_majority() {
 /// <https://github.com/redpanda-data/redpanda/issues/17895>
 /// <https://github.com/redpanda-data/redpanda/issues/29849>
 #[test]
-fn b2_append_that_comes_again_removes_nothing() {
+fn b2_duplicate_append_does_not_truncate_the_log() {
     let mut cluster = cluster_with(&[]);
     cluster.propose(1, "a");
     let old: Vec<_> = cluster.network.in_flight.iter().filter(|m| m.to == NodeId(2)).cloned().collect();
@@ -210,7 +210,7 @@ fn b9_committed_entries_are_kept_after_stepping_down() {
 /// B11: A fuzzer generated append messages that made a follower read past the end of its log or of the message.
 /// <https://github.com/etcd-io/etcd/issues/13603>
 #[test]
-fn b11_any_append_is_survived() {
+fn b11_arbitrary_append_causes_no_panic() {
     let mut cluster = Cluster::of(3);
     let runs: [&[u64]; 7] = [&[], &[1], &[2], &[3], &[1, 1], &[1, 2, 3, 3], &[9]];
     for previous in (0..=5).chain([u64::MAX]) {
@@ -277,7 +277,7 @@ fn b13_acknowledgements_in_the_wrong_order() {
 /// <https://github.com/etcd-io/raft/issues/137>
 /// <https://github.com/etcd-io/raft/issues/171>
 #[test]
-fn b16_commit_index_is_told_again() {
+fn b16_lost_commit_index_is_sent_again() {
     let mut cluster = cluster_with(&[]);
     cluster.lose("commit_notice");
     cluster.lose("heartbeat");
@@ -294,7 +294,7 @@ fn b16_commit_index_is_told_again() {
 /// further.
 /// <https://github.com/apache/ratis/issues/1132>
 #[test]
-fn b18_follower_that_lost_its_log_is_not_asked_for_ever() {
+fn b18_follower_that_lost_its_log_causes_no_endless_retries() {
     let mut cluster = cluster_with(&["a", "b"]);
     cluster.crash(3);
     // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange of

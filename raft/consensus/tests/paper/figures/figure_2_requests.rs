@@ -55,7 +55,7 @@ fn vote_is_given_again_to_the_same_candidate() {
 /// RequestVote 2: if the voter has already voted for another candidate, it refuses, however recent the second
 /// candidate's log is.
 #[test]
-fn vote_goes_to_the_first_who_asks() {
+fn vote_is_granted_to_the_first_candidate_only() {
     let mut cluster = Cluster::of(3);
     cluster.step(envelope(2, 1, 1, vote_request(EntryId::ZERO)));
     cluster.step(envelope(3, 1, 1, vote_request(EntryId::new(1, 9))));
@@ -118,7 +118,7 @@ fn refused_append_changes_nothing() {
 
 /// AppendEntries 3 and 4: a conflicting entry is deleted with all entries after it. Entries that are equal stay.
 #[test]
-fn only_what_conflicts_is_deleted() {
+fn only_conflicting_entries_are_deleted() {
     let cases: [(EntryId, &[u64], &[u64]); 6] = [
         (EntryId::new(2, 2), &[3], &[1, 2, 3]),
         (EntryId::new(1, 1), &[3, 4], &[1, 3, 4]),

@@ -18,7 +18,7 @@ fn committed_entries_are_applied_in_order() {
 
 /// All servers: if any message contains a newer term, the server adopts it and becomes a follower.
 #[test]
-fn newer_term_makes_a_follower_of_any_role() {
+fn newer_term_turns_every_role_into_a_follower() {
     let messages = [
         empty_append(),
         vote_request(EntryId::new(9, 9)),
@@ -49,7 +49,7 @@ fn newer_term_makes_a_follower_of_any_role() {
 
 /// Followers: they answer requests, and send nothing else.
 #[test]
-fn follower_speaks_only_when_spoken_to() {
+fn follower_sends_only_responses() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.tick(2, ELECTION - 1);
@@ -101,7 +101,7 @@ fn candidate_votes_for_itself_and_asks_all_others() {
 
 /// Candidates: at the beginning of an election, the election timer restarts.
 #[test]
-fn candidate_waits_a_whole_timeout_before_it_stands_again() {
+fn candidate_waits_a_whole_timeout_before_it_campaigns_again() {
     let mut cluster = no_pre_vote(3);
     cluster.tick(1, ELECTION - 1);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -114,7 +114,7 @@ fn candidate_waits_a_whole_timeout_before_it_stands_again() {
 /// Leaders: a new leader informs all other servers immediately. Deviation: it sends the append of its no-op entry
 /// instead of an empty one.
 #[test]
-fn new_leader_tells_everybody_at_once() {
+fn new_leader_sends_appends_to_all_followers_immediately() {
     let mut cluster = Cluster::of(5);
     cluster.on(1, RawNode::campaign).unwrap();
     while cluster.deliver(|m| kind(m).contains("vote")) > 0 {}
@@ -148,7 +148,7 @@ fn command_is_appended_first_and_applied_later() {
 
 /// Leaders: if the leader's log reaches beyond a follower's nextIndex, the leader sends the entries from there on.
 #[test]
-fn follower_is_sent_what_it_lacks_and_no_more() {
+fn leader_sends_entries_from_the_next_index() {
     let mut cluster = Cluster::of(2);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -176,7 +176,7 @@ fn accepted_append_moves_both_indexes() {
 
 /// Leaders: a rejected append decreases nextIndex, and the leader tries again immediately.
 #[test]
-fn refused_append_is_tried_again_from_further_back() {
+fn rejected_append_is_retried_with_a_lower_next_index() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1], &[1, 1, 1]]);
     cluster.isolate(2);
     cluster.elect(1);

@@ -18,7 +18,7 @@ fn term_begins_at_zero_and_only_grows() {
 
 /// votedFor: the candidate that got the vote in the current term, or none in a new term.
 #[test]
-fn vote_belongs_to_its_term() {
+fn vote_is_cleared_in_a_new_term() {
     let mut cluster = Cluster::of(3);
     cluster.step(envelope(2, 1, 1, vote_request(EntryId::ZERO)));
     assert_eq!(cluster.status(1).hard_state.vote, Some(NodeId(2)));
@@ -28,7 +28,7 @@ fn vote_belongs_to_its_term() {
 
 /// Persistent state is written before responding: a vote is sent after the vote and its term are durable.
 #[test]
-fn vote_is_durable_before_it_leaves() {
+fn vote_is_durable_before_it_is_sent() {
     let mut cluster = Cluster::of(3);
     cluster.hold_writes(1);
     cluster.step(envelope(2, 1, 4, vote_request(EntryId::ZERO)));
@@ -65,7 +65,7 @@ fn candidates_own_vote_is_durable_before_it_asks() {
 
 /// log[]: the first index is 1.
 #[test]
-fn first_entry_stands_at_index_1() {
+fn first_entry_has_index_1() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     assert_eq!(cluster.last_on_disk(1), EntryId::new(1, 1));
@@ -85,7 +85,7 @@ fn commit_index_begins_at_zero_and_only_grows() {
 
 /// lastApplied: is increased up to the commit index, and never beyond it.
 #[test]
-fn what_is_applied_never_passes_the_commit_index() {
+fn applied_index_never_exceeds_the_commit_index() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[], &[]]);
     cluster.step(agreement(3));
     for commit in 0..=3 {
@@ -126,7 +126,7 @@ fn match_index_begins_at_zero_and_only_grows() {
 
 /// After each election, the leader initializes its data about the followers again.
 #[test]
-fn leaders_knowledge_ends_with_its_office() {
+fn leader_resets_follower_progress_after_each_election() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     assert_eq!(cluster.progress(1, 2).matched, LogIndex(1));

@@ -7,7 +7,7 @@ use crate::messages::{append, no_pre_vote};
 
 /// Election Safety: at most one leader is elected in a term, even if all servers are candidates at once.
 #[test]
-fn at_most_one_leads_a_term_when_all_stand_at_once() {
+fn at_most_one_leader_per_term_when_all_campaign_at_once() {
     let mut cluster = no_pre_vote(5);
     for _ in 0..20 {
         for id in 1..=5 {
@@ -73,7 +73,7 @@ fn entries_of_equal_index_and_term_hold_the_same_command() {
 /// Log Matching: if two logs have the same entry, they are equal up to there, because each append is checked against
 /// the entry before it.
 #[test]
-fn append_never_leaves_a_gap_or_a_seam() {
+fn append_is_accepted_only_after_a_matching_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);
     cluster.step(append(1, 3, EntryId::new(1, 4), run_after(4, &[3]), 0));
     assert_eq!(cluster.terms(1), [1, 1], "no gap");
@@ -100,7 +100,7 @@ fn node_without_a_committed_entry_is_not_elected() {
 
 /// Leader Completeness: committed entries are not lost, however often the leader changes.
 #[test]
-fn every_leader_in_turn_has_what_was_committed() {
+fn every_later_leader_has_all_committed_entries() {
     let mut cluster = Cluster::of(5);
     for id in 1..=5 {
         cluster.expire_leader_timeout(&[1, 2, 3, 4, 5]);
@@ -116,7 +116,7 @@ fn every_leader_in_turn_has_what_was_committed() {
 /// State Machine Safety: if a server has applied an entry at an index, no other server ever applies a different one
 /// there.
 #[test]
-fn what_one_has_applied_all_others_apply() {
+fn entry_applied_on_one_server_is_applied_on_all() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");

@@ -24,7 +24,7 @@ fn server_starts_as_a_follower() {
 
 /// Follower to candidate: it times out and starts an election.
 #[test]
-fn follower_that_times_out_stands_for_election() {
+fn follower_that_times_out_becomes_a_candidate() {
     let mut cluster = no_pre_vote(3);
     cluster.tick(1, 2 * ELECTION - 1);
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 1));
@@ -32,7 +32,7 @@ fn follower_that_times_out_stands_for_election() {
 
 /// Candidate to candidate: it times out and starts a new election.
 #[test]
-fn candidate_that_times_out_stands_again() {
+fn candidate_that_times_out_starts_a_new_election() {
     let mut cluster = candidate();
     cluster.tick(1, 2 * ELECTION - 1);
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
@@ -73,7 +73,7 @@ fn leader_that_discovers_a_newer_term_follows() {
 
 /// There is no transition from leader to candidate: a leader does not start an election.
 #[test]
-fn leader_does_not_stand() {
+fn leader_does_not_campaign() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     assert!(cluster.on(1, RawNode::campaign).is_err());
@@ -95,7 +95,7 @@ fn follower_does_not_become_leader() {
 /// A transition of the thesis (9.6): a follower that times out first asks for pre-votes, and becomes a candidate if a
 /// majority grants them.
 #[test]
-fn pre_candidate_with_a_majority_stands() {
+fn pre_candidate_with_a_majority_becomes_a_candidate() {
     let mut cluster = Cluster::of(3);
     cluster.tick(1, 2 * ELECTION - 1);
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::PreCandidate, 0));

@@ -51,13 +51,13 @@ fn figure_7_d_follower_with_a_later_term_loses_it() {
 
 /// (e): entries are missing, and there are others in their place.
 #[test]
-fn figure_7_e_follower_that_lacks_and_has_others_is_put_right() {
+fn figure_7_e_follower_with_missing_and_extra_entries_is_repaired() {
     becomes_equal(E);
 }
 
 /// (f): the follower was the leader of two terms, and committed nothing.
 #[test]
-fn figure_7_f_former_leader_of_two_terms_is_put_right() {
+fn figure_7_f_former_leader_of_two_terms_is_repaired() {
     becomes_equal(F);
 }
 

@@ -112,7 +112,7 @@ fn transfer_makes_the_target_leader() {
 
 /// 3.10, step 1: the prior leader stops accepting client requests.
 #[test]
-fn transfer_holds_proposals_back() {
+fn proposals_are_refused_during_a_transfer() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.on(1, |raw| raw.transfer_leader(NodeId(3))).unwrap();
@@ -122,7 +122,7 @@ fn transfer_holds_proposals_back() {
 
 /// 3.10, step 1. Deviation: while the target is still far behind, the leader accepts client requests.
 #[test]
-fn transfer_to_a_target_far_behind_lets_clients_go_on() {
+fn proposals_are_accepted_while_the_transfer_target_is_far_behind() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("append_request");
@@ -148,7 +148,7 @@ fn transfer_brings_the_target_up_to_date_first() {
 
 /// 3.10, step 3: the target then starts an election as if its timer had expired, in a new term and without pre-votes.
 #[test]
-fn target_stands_at_once() {
+fn transfer_target_campaigns_immediately() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(1, 3, 1, Message::TimeoutNow));
@@ -158,7 +158,7 @@ fn target_stands_at_once() {
 
 /// 3.10 and 4.2.3: voters grant this vote even though they still hear from the leader.
 #[test]
-fn request_of_a_transfer_is_heard_although_the_leader_lives() {
+fn transfer_vote_is_granted_despite_an_active_leader() {
     for transfer in [true, false] {
         let mut cluster = Cluster::of(3);
         cluster.elect(1);
@@ -172,7 +172,7 @@ fn request_of_a_transfer_is_heard_although_the_leader_lives() {
 
 /// 3.10: if the target is not elected within about an election timeout, the prior leader accepts client requests again.
 #[test]
-fn transfer_that_fails_is_given_up() {
+fn transfer_is_aborted_after_an_election_timeout() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
@@ -186,7 +186,7 @@ fn transfer_that_fails_is_given_up() {
 
 /// 3.10: the target must be a voter, and there is only one transfer at a time.
 #[test]
-fn transfer_that_makes_no_sense_is_refused() {
+fn invalid_transfer_is_refused() {
     let mut cluster = Cluster::with_learners(2, 1);
     cluster.elect(1);
     let mut transfer = |to| cluster.on(1, |raw| raw.transfer_leader(NodeId(to)));
@@ -198,7 +198,7 @@ fn transfer_that_makes_no_sense_is_refused() {
 
 /// 3.10: a leadership transfer loses no committed entries.
 #[test]
-fn transfers_in_turn_lose_nothing() {
+fn successive_transfers_lose_no_entries() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for (from, to) in [(1, 2), (2, 3), (3, 1)] {

@@ -137,7 +137,7 @@ fn server_outside_its_configuration_votes_when_asked() {
 
 /// 4.1: but it does not start elections by itself.
 #[test]
-fn server_outside_its_configuration_does_not_stand() {
+fn server_outside_its_configuration_does_not_campaign() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.change_by(1, Remove(NodeId(3)));
@@ -152,7 +152,7 @@ fn server_outside_its_configuration_does_not_stand() {
 /// 4.1. Deviation: since a change takes effect when it is applied, a server does not start an election before it has
 /// applied all committed changes.
 #[test]
-fn nobody_stands_with_a_change_to_apply() {
+fn node_with_an_unapplied_change_does_not_campaign() {
     let mut cluster = Cluster::with_spares(3, 1);
     cluster.elect(1);
     cluster.hold_writes(2);

@@ -75,7 +75,7 @@ fn nobody_votes_while_the_leader_is_alive() {
 
 /// 4.2.3: the leader itself also ignores such a request, as long as a majority responds to it.
 #[test]
-fn leader_is_not_moved_by_a_disruptive_server() {
+fn leader_ignores_vote_requests_of_a_disruptive_server() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(3, 1, 9, vote_request(EntryId::new(8, 8))));

@@ -41,7 +41,7 @@ fn leader_with_a_quorum_stays() {
 /// 6.2: a server forgets its leader when it starts an election, so that it does not send clients to a leader that was
 /// cut off.
 #[test]
-fn follower_that_stands_names_no_leader() {
+fn follower_forgets_its_leader_when_it_campaigns() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     assert_eq!(cluster.status(2).leader.unwrap().0, 1);
@@ -52,7 +52,7 @@ fn follower_that_stands_names_no_leader() {
 
 /// 6.2: a follower can act as a proxy, which forwards requests and learns their outcomes.
 #[test]
-fn follower_learns_what_became_of_a_request() {
+fn follower_learns_the_outcome_of_a_forwarded_proposal() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(3, "a");
@@ -63,7 +63,7 @@ fn follower_learns_what_became_of_a_request() {
 
 /// 6.2: if it learns nothing in time, it reports an unknown outcome.
 #[test]
-fn follower_does_not_wait_for_ever() {
+fn forwarded_proposal_times_out_with_an_unknown_outcome() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(3, "a");
@@ -74,7 +74,7 @@ fn follower_does_not_wait_for_ever() {
 
 /// 6.2: when there is a new leader, it does not wait much longer, because the old leader may have failed.
 #[test]
-fn follower_gives_a_request_up_when_another_node_leads() {
+fn forwarded_proposal_has_an_unknown_outcome_after_a_leader_change() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
@@ -147,7 +147,7 @@ fn earlier_heartbeats_do_not_confirm_a_read() {
 
 /// 6.4, steps 4 and 5: the read waits until the state machine has applied the log up to the read index.
 #[test]
-fn read_index_may_be_ahead_of_what_is_applied() {
+fn read_waits_until_the_read_index_is_applied() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -221,7 +221,7 @@ fn leader_with_a_lease_answers_at_once() {
 
 /// 6.4.1: the lease ends before any follower votes for another server.
 #[test]
-fn lease_ends_before_the_followers_patience() {
+fn lease_expires_before_the_election_timeout() {
     let mut cluster = with_leases(3);
     let leader = cluster.leader().unwrap();
     cluster.isolate(leader);
@@ -233,7 +233,7 @@ fn lease_ends_before_the_followers_patience() {
 
 /// 6.4.1: while the lease may still be valid, no follower votes or starts an election.
 #[test]
-fn lease_binds_followers() {
+fn followers_neither_vote_nor_campaign_during_a_lease() {
     let mut cluster = with_leases(3);
     let leader = cluster.leader().unwrap();
     let follower = leader % 3 + 1;

@@ -51,7 +51,7 @@ fn leader_writes_while_its_followers_do() {
 
 /// 10.2.1: commands that arrive within a short time are sent in one message.
 #[test]
-fn commands_that_come_together_travel_together() {
+fn concurrent_commands_are_batched_into_one_append() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for text in ["a", "b", "c"] {

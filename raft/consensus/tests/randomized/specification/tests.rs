@@ -31,7 +31,7 @@ fn a_vote_goes_to_one_candidate_whose_log_is_up_to_date() {
 }
 
 #[test]
-fn figure_7_a_follower_removes_what_conflicts_and_nothing_else() {
+fn figure_7_follower_removes_only_conflicting_entries() {
     let leader = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let mut follower = server(2, 3, &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]);
     let refusal = append(&mut follower, EntryId::new(6, 10), &[], 0);
