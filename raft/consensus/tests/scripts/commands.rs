@@ -151,7 +151,7 @@ fn call_core(transcript: &mut Transcript, id: u64, name: &str, arguments: &mut A
             for command in arguments.rest::<String>()? {
                 match transcript.try_call(id, |raw| raw.propose(command.clone())) {
                     Some(Proposed::Appended(entry)) => {
-                        transcript.print(id, format!("appends {entry} {command}"))
+                        transcript.print(id, format!("appends {entry} {command}"));
                     }
                     Some(Proposed::Forwarded(forward)) => {
                         let forward = transcript.requests.name(id, "forward", forward);
