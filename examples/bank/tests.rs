@@ -5,14 +5,14 @@ use quorate_simulator::Simulation;
 use crate::{Bug, check, page_of, small, workload};
 
 #[test]
-fn a_sound_bank_keeps_its_money() {
+fn correct_bank_preserves_the_total_balance() {
     let checked = check(4, None).expect("nothing is wrong with it");
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 5 && checked.requests > 300, "{checked}");
 }
 
 #[test]
-fn it_also_does_so_with_restores_and_extreme_arguments() {
+fn total_balance_is_preserved_with_restores_and_extreme_arguments() {
     Simulation::check(
         1..=2,
         |simulation| small(simulation).restores().extreme_arguments(),
@@ -35,13 +35,13 @@ fn a_planted_bug_is_found_and_explained() {
 }
 
 #[test]
-fn the_other_planted_bug_is_found_too() {
+fn planted_snapshot_bug_is_found() {
     let bank = || workload(Some(Bug::Snapshot));
     let (_, violation) = Simulation::first_violation(1..=50, small, bank).expect("it is wrong");
     assert!(violation.message.contains("there was 500"), "{violation}");
 }
 
 #[test]
-fn what_happens_with_a_seed_can_be_looked_at() {
+fn trace_page_of_a_seed_shows_commits() {
     assert!(page_of(1, None).contains("\"what\":\"committed\""));
 }

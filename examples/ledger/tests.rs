@@ -77,7 +77,7 @@ fn a_server_that_joins_gets_the_ledger() {
 }
 
 #[test]
-fn a_ledger_that_was_lost_is_not_begun_anew_in_silence() {
+fn start_fails_if_the_ledger_file_was_lost() {
     let directory = tempfile::tempdir().unwrap();
     let server = start(builder(directory.path())).unwrap();
     for _ in 1..=100 {

@@ -236,7 +236,7 @@ impl Replicated for Flawed {
 }
 
 #[test]
-fn a_file_that_does_not_check_every_access_is_found_out() {
+fn incomplete_fencing_is_detected() {
     for fencing in [Fencing::Never, Fencing::OnlyForWrites] {
         let workload = || typed(processes(Locks::default(), fencing, &Rc::default()));
         let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();

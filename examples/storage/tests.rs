@@ -25,7 +25,7 @@ fn the_log_keeps_the_contract() {
 
 /// The log is compacted regularly, so the node also starts from snapshots.
 #[test]
-fn a_node_goes_on_where_it_was_stopped() {
+fn node_resumes_from_its_storage_after_a_restart() {
     let (directory, id) = (tempfile::tempdir().unwrap(), NodeId(1));
     let mut snapshots = 0;
     for run in 1..=20 {

@@ -163,7 +163,7 @@ fn explore(banks: &[Tested; 2], programs: &[Program]) -> Result<u64, String> {
 }
 
 #[test]
-fn programs_may_die_at_every_point_in_every_order() {
+fn transfer_survives_crashes_at_every_step_in_every_interleaving() {
     let programs = [Task::Transfer(30), Task::Settle(1), Task::Settle(1)].map(Program::new);
     let points = explore(&banks(None), &programs).unwrap();
     println!("{points} points");

@@ -281,17 +281,17 @@ fn find(workload: impl Fn() -> Typed) {
 }
 
 #[test]
-fn servers_that_remember_their_watchers_are_convicted() {
+fn planted_bug_of_servers_that_remember_watchers_is_found() {
     find(|| typed(Watching::<Remembers>::new()));
 }
 
 #[test]
-fn a_store_that_does_not_say_that_changes_are_gone_is_convicted() {
+fn planted_bug_of_hiding_discarded_changes_is_found() {
     find(|| typed(Watching::<Conceals>::new()));
 }
 
 #[test]
-fn a_store_whose_positions_do_not_contain_the_epoch_is_convicted() {
+fn planted_bug_of_positions_without_an_epoch_is_found() {
     let restoring = |simulation| short(simulation).restores();
     let found = Simulation::first_violation(1..=200, restoring, || typed(Watching::<IgnoresEpochs>::new()));
     let (seed, violation) = found.unwrap();

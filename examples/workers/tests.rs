@@ -266,11 +266,11 @@ fn find(workload: impl Fn() -> Typed, message: &str) {
 }
 
 #[test]
-fn a_state_that_ignores_numbers_is_found_out() {
+fn planted_bug_of_accepting_replaced_workers_is_found() {
     find(|| typed(Office::<IgnoresNumbers>::new(&Rc::default())), "two workers do the same page");
 }
 
 #[test]
-fn a_state_that_ignores_tokens_is_found_out() {
+fn planted_bug_of_ignoring_fencing_tokens_is_found() {
     find(|| typed(Office::<IgnoresTokens>::new(&Rc::default())), "starts");
 }

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_that_of_one_node_in_one_cluster_and_counts_its_lives() {
+    fn directory_is_bound_to_one_node_and_cluster_and_counts_boots() {
         let directory = std::env::temp_dir().join(format!("quorate-identity-{}", std::process::id()));
         let _ = fs::remove_dir_all(&directory);
         fs::create_dir_all(&directory).unwrap();

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_called_by_its_name_and_nothing_else_is_changed() {
+    fn only_node_ids_are_replaced_by_names() {
         let said = |text: &str| renamed(text, &names());
         assert_eq!(said("n1 leads term 1 -> follow"), "n0 leads term 1 -> follow");
         assert_eq!(said("voters=[n1 n2 n3]; n4@7"), "voters=[n0 n1 n10]; alpha@7");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs_are_passed_on_in_their_order_with_names() {
+    fn key_value_pairs_keep_their_order_and_get_node_names() {
         /// A drain that keeps the messages.
         struct Recorder(Arc<Mutex<Vec<String>>>);
 

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_is_on_disk_and_of_the_rest_some_pages_at_most() {
+    fn synced_data_is_on_disk_and_unsynced_data_only_in_part() {
         let path = directory("pages").join(FILE);
         let files = LossyFileSystem::new(Duration::ZERO);
         let file = files.open(&path, OpenMode::CreateNew).unwrap();
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_renamed_before_it_is_synced_has_its_name_and_not_its_contents() {
+    fn rename_does_not_persist_unsynced_contents() {
         let directory = directory("names");
         let (first, second) = (directory.join(FILE), directory.join("second"));
         let files = LossyFileSystem::new(Duration::ZERO);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_size_is_that_of_the_process_until_it_is_synced() {
+    fn file_size_reaches_the_disk_only_on_sync() {
         let path = directory("sizes").join(FILE);
         let files = LossyFileSystem::new(Duration::ZERO);
         let file = files.open(&path, OpenMode::CreateNew).unwrap();

@@ -1,9 +1,12 @@
 //! The requests that are not answered yet. Each gets one answer before its client gives up: its result, or an error.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use maelstrom::raw::ReturnAddress;
 use maelstrom::{Error, ErrorCode, Result};
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn request_whose_time_is_up_gets_one_error_that_is_right_about_its_effect() {
+    fn expired_request_gets_one_error_that_is_indefinite_only_if_proposed() {
         let answers = answers(|requests| {
             requests.expire(Instant::now() + 80 * PERCENT);
             requests.answer(1, &Ok(()));

@@ -198,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_are_sound() {
+    fn default_options_are_valid() {
         let options = parse(&[]).unwrap();
         assert_eq!(options.config(NodeId(1), 5, 1).validate(), Ok(()));
         assert!(options.runtime().validate().is_ok());
     }
 
     #[test]
-    fn nodes_with_the_same_seed_draw_different_timeouts_in_all_their_lives() {
+    fn same_seed_flag_gives_each_node_and_boot_a_different_seed() {
         let options = parse(&["--seed", "5"]).unwrap();
         let boots = (1..=9).flat_map(|id| (0..100).map(move |boot_count| (NodeId(id), boot_count)));
         let seeds: Vec<u64> =
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_without_sense_are_refused() {
+    fn invalid_flags_are_rejected() {
         for flags in [
             ["--tick-ms", "0"],
             ["--heartbeat-ticks", "0"],

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_grown_by_more_than_a_twentieth_is_named() {
+    fn regression_of_more_than_five_percent_is_reported() {
         let baseline = of(1_000.0, 3.0);
         assert!(of(1_049.0, 3.1).check_against(&baseline).is_ok());
         assert!(of(500.0, 1.0).check_against(&baseline).is_ok());
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn another_compiler_may_need_a_quarter_more_instructions_but_no_more_allocations() {
+    fn other_compiler_relaxes_the_instruction_limit_but_not_allocations() {
         let baseline = Baseline { compiler: "another".to_owned(), ..of(1_000.0, 3.0) };
         assert!(of(1_249.0, 3.0).check_against(&baseline).is_ok());
         assert!(of(1_251.0, 3.0).check_against(&baseline).is_err());

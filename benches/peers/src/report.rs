@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spread_is_told_with_the_digits_that_mean_something() {
+    fn spread_is_printed_with_significant_digits() {
         assert_eq!(Spread::of(&[5.0, 1.0, 3.0]).to_string(), "3.00 (1.00–5.00)");
         assert_eq!(Spread::of(&[1_234.5]).to_string(), "1234");
         assert_eq!(Spread::of(&[]).to_string(), "NaN (NaN–NaN)");

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_reply_tells_is_understood_also_if_something_is_missing() {
+    fn error_reply_with_missing_fields_is_parsed_as_a_crash() {
         let error = Error::from_body(r#"{"type":"error","in_reply_to":1,"code":22,"text":"5 is not 4"}"#);
         assert_eq!(error, Error::new(ErrorCode::PreconditionFailed, "5 is not 4"));
         for body in [r#"{"type":"error"}"#, r#"{"type":"error","code":-1,"text":7}"#] {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_codes_are_the_same_thing() {
+    fn error_codes_round_trip_through_numbers() {
         for number in 0..2000 {
             assert_eq!(ErrorCode::from(number).number(), number);
         }

@@ -1,17 +1,21 @@
 //! Requests to other nodes, and their answers.
 
-use std::collections::HashMap;
-use std::fmt;
-use std::marker::PhantomData;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    fmt,
+    marker::PhantomData,
+    sync::{
+        Arc, Mutex,
+        mpsc::{self, Receiver, RecvTimeoutError, Sender},
+    },
+    time::{Duration, Instant},
+};
 
 use serde::de::DeserializeOwned;
 
-use crate::io::stderr::notice;
 use crate::{
     error::{Error, ErrorCode, Result},
+    io::stderr::notice,
     scheduler::later,
     sync::lock,
 };
@@ -179,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_delivery_ends_with_an_answer_that_will_not_change() {
+    fn delivery_is_retried_until_success_or_a_permanent_error() {
         let calls = Calls::default();
         let answers = [
             (Ok("{}".to_owned()), false),

@@ -82,7 +82,7 @@ impl Cluster {
 
 proptest! {
     #[test]
-    fn nodes_that_a_third_joins_hear_each_other_whichever_links_are_cut(
+    fn nodes_with_a_common_neighbour_communicate_despite_cut_links(
         count in 3_usize..8,
         cut in prop::collection::vec((0_usize..8, 0_usize..8), 0..30),
     ) {
@@ -128,7 +128,7 @@ fn one_node_is_enough_to_pass_messages_on() {
 }
 
 #[test]
-fn a_dead_node_is_looked_for_less_and_less() {
+fn relay_attempts_to_a_dead_node_back_off() {
     let links: Vec<_> = (1..5).flat_map(|node| [(0, node), (node, 0)]).collect();
     let mut cluster = Cluster::new(5, &links);
     let messages =
@@ -145,7 +145,7 @@ fn a_dead_node_is_looked_for_less_and_less() {
 }
 
 #[test]
-fn in_a_large_cluster_those_who_reach_the_receiver_are_found() {
+fn the_only_working_relay_is_found_in_a_large_cluster() {
     // Only the last node is connected to both.
     let links: Vec<_> = (1..24).map(|node| (0, node)).collect();
     let mut cluster = Cluster::new(25, &links);

@@ -74,13 +74,13 @@ fn a_diagram_shows_what_a_message_says() {
 }
 
 #[test]
-fn a_message_to_nobody_is_dropped() {
+fn message_to_an_unknown_node_is_dropped() {
     assert_eq!(line_of(&heartbeat(1, 4)), "");
     assert_eq!(line_of(&heartbeat(1, 0)), "");
 }
 
 #[test]
-fn what_does_not_decode_is_an_error() {
+fn undecodable_message_is_an_error() {
     let with = |raft: &str| format!(r#"{{"src":"a","dest":"c","body":{{"type":"x","raft":{raft}}}}}"#);
     let mistakes = ["17", "null", r#""§""#, r#""AAA""#, r#""AAAA""#, r#""""#, r#""\ud800""#];
     for raft in mistakes {
@@ -89,7 +89,7 @@ fn what_does_not_decode_is_an_error() {
 }
 
 #[test]
-fn a_message_under_a_false_name_or_for_another_node_is_an_error() {
+fn message_with_a_wrong_sender_or_receiver_is_an_error() {
     let line = line_of(&heartbeat(1, 3));
     assert_eq!(receive(&line, "c", "a"), Ok(Arrival::ForThisNode(heartbeat(1, 3))));
     let stranger = |name: &str| Err(PeerError::Stranger { from: name.into() }.to_string());
@@ -116,7 +116,7 @@ fn a_message_is_passed_on_once_and_keeps_its_sender() {
 }
 
 #[test]
-fn a_snapshot_is_reported_as_lost_once_when_its_time_is_over() {
+fn overdue_snapshot_is_reported_as_lost_once() {
     let (links, logger) = (links("a"), Logger::root(slog::Discard, slog::o!()));
     let mut transport = PeerTransport::new(Arc::clone(&links), Outbox::default(), logger);
     let membership = Membership::of_voters([1, 2, 3].map(NodeId));

@@ -1,8 +1,10 @@
 //! The clients. Each has at most one open request. If the outcome of a request stays unknown, a new client replaces the
 //! old one.
 
-use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_answer_does_not_confuse_the_successor() {
+    fn late_reply_is_not_matched_to_the_replacement_client() {
         let now = Instant::now();
         let mut clients = one_client_that_sent(now);
         assert!(clients.timed_out(now + TIMEOUT / 2).is_none());
@@ -224,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_of_a_killed_node_rest_until_it_is_back() {
+    fn clients_of_a_killed_node_pause_until_it_restarts() {
         let now = Instant::now();
         let mut clients = Clients::new(4, 2, TIMEOUT, Pcg64Mcg::seed_from_u64(1));
         let busy = clients.draw_idle().unwrap();
@@ -246,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_nothing_is_wrong() {
+    fn reply_to_an_unknown_request_is_an_error() {
         let mut clients = one_client_that_sent(Instant::now());
         for (client, in_reply_to) in [(1, 2), (1, 0), (2, 1)] {
             assert!(matches!(clients.answered(client, in_reply_to), Matched::Wrong(_)));

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_they_must_be() {
+    fn columns_fit_their_widest_cell() {
         let rows = [["a", "1", ""], ["µµµµµ", "12,345", "x"]].map(|row| row.map(str::to_owned));
         let table = table(["name", ">size", "about"], rows.into_iter());
         assert_eq!(table, "  name     size  about\n  a           1\n  µµµµµ  12,345  x");

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_comes_back_is_another_node_on_the_same_server() {
+    fn recreated_replica_gets_a_new_node_id_on_the_same_server() {
         let lives = [0, 1, u32::MAX].map(|earlier| replica_on(NodeId(3), earlier));
         assert_eq!(lives[0], NodeId(3));
         assert!(lives[0] != lives[1] && lives[1] != lives[2]);

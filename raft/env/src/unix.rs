@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_that_is_given_back_in_a_moment_is_waited_for() {
+    fn lock_waits_for_a_holder_that_releases_it_soon() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("lock");
         let held = LocalFileSystem.lock(&path).unwrap();

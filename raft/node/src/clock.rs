@@ -81,7 +81,7 @@ mod tests {
     const PERIOD: Duration = Duration::from_millis(50);
 
     #[test]
-    fn ticks_come_at_their_pace_though_each_is_taken_a_little_late() {
+    fn ticks_do_not_drift_when_each_is_taken_late() {
         let mut ticker = Ticker::new(PERIOD, Duration::ZERO);
         let late = Duration::from_millis(7);
         for number in 1..10 {

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_sound_and_what_cannot_run_is_refused() {
+    fn defaults_are_valid_and_invalid_options_are_rejected() {
         assert_eq!(Options::default().validate(), Ok(()));
         let timeless = Options { tick: Duration::ZERO, ..Options::default() };
         assert_eq!(timeless.validate(), Err(OptionsError { name: "tick" }));

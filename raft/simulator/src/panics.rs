@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_caught_with_its_words_and_place() {
+    fn panic_is_caught_with_its_message_and_location() {
         let (end, heard) = listen(|| -> u32 { panic!("the {} is empty", "purse") });
         assert_eq!(end, Err("the purse is empty".to_owned()));
         let heard = heard.unwrap_or_default();
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_that_was_caught_within_is_heard_of() {
+    fn panic_caught_by_inner_code_is_still_reported() {
         let (end, heard) = listen(|| catch_unwind(|| panic!("first")).is_err());
         assert_eq!(end, Ok(true));
         assert!(heard.unwrap_or_default().starts_with("first"));

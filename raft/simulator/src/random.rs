@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn purposes_have_nothing_in_common_and_each_is_the_same_again() {
+    fn random_streams_are_reproducible_and_differ_by_purpose_and_seed() {
         let mut draws = [("network", 1), ("network", 1), ("disks", 1), ("network", 2)]
             .map(|(purpose, seed)| Random::new(seed, purpose));
         let [first, again, other, next] = draws.each_mut().map(Random::number);

@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_invariant_is_told_with_the_way_to_see_it_again() {
+    fn invariant_violation_is_reported_with_a_replay_command() {
         let failure = short(Simulation::new(3)).try_run(bounded::<100>).expect_err("the sum grows");
         assert_eq!(failure.violation.guarantee, "the workload's invariant");
         let text = failure.to_string();
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_of_the_workload_breaks_a_promise_and_says_where() {
+    fn workload_panic_is_a_violation_with_its_location() {
         let bounded = Adding(|sum| {
             assert!(sum <= 100, "{sum} is too much");
             Ok(())
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_workload_that_does_not_do_the_same_again_is_told_so() {
+    fn nondeterministic_workload_is_reported() {
         static HAS_FAILED: AtomicBool = AtomicBool::new(false);
         let moody =
             |_| if HAS_FAILED.swap(true, Ordering::Relaxed) { Ok(()) } else { Err("just so".to_owned()) };
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "this simulation cannot be run: ")]
-    fn a_plan_that_cannot_be_carried_out_is_refused() {
+    fn invalid_plan_is_rejected() {
         Simulation::new(1).fault_phase(Duration::from_secs(1_000_000)).run(bounded::<0>);
     }
 
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_map_gets_snapshots_and_a_reply_that_depends_on_its_order_is_noticed() {
+    fn hash_map_state_passes_unless_a_reply_depends_on_its_order() {
         let mut plan = short(Simulation::new(3)).nodes(3).fault_phase(Duration::from_secs(5)).to_plan();
         plan.nodes = NodeSettings { compact_after_bytes: 500, ..NodeSettings::default() };
         assert_eq!(run(plan.clone(), typed(Tally::<false>::default()), false).violation, None);
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_to_happen_is_taken_out_of_the_plan() {
+    fn disabled_faults_are_removed_from_the_plan() {
         let plans = |faults| (1..=20).map(move |seed| Simulation::new(seed).faults(faults).to_plan());
         assert!(plans(Faults::none()).all(|plan| plan.actions.is_empty() && plan.network.lost == 0));
         assert!(plans(Faults::none()).all(|plan| plan.clients.lost == 0));
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_are_asked_for_stay_whatever_the_profile() {
+    fn requested_groups_are_kept_in_every_profile() {
         for profile in Profile::ALL {
             for seed in 1..=20 {
                 let plan = Simulation::new(seed).profile(*profile).groups(2).clients(3).to_plan();
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_the_cluster_is_in_the_plan() {
+    fn builder_settings_appear_in_the_plan() {
         let plan = Simulation::new(1).clients(2).nodes(5).fault_phase(Duration::from_secs(3)).to_plan();
         assert_eq!((plan.clients.count, plan.voters, plan.fault_phase), (2, 5, Duration::from_secs(3)));
         assert!(plan.actions.iter().all(|planned| planned.at < plan.fault_phase));

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn other_programs_differ_only_if_they_have_the_same_fields_and_version() {
+    fn different_programs_are_compared_only_with_equal_layout_and_version() {
         let new_field = StateHash { program: 2, layout: 2, ..WRONG };
         for updated in [new_field, StateHash { version: 2, ..WRONG }] {
             let comparison = compared([HASH, updated, updated]);

@@ -51,7 +51,7 @@ fn backup(bytes: &[u8]) -> Backup {
 }
 
 #[test]
-fn a_source_or_an_output_that_fails_is_an_error_and_no_missing_group() {
+fn source_or_output_failure_is_an_error_not_a_missing_group() {
     let (stream, mut sink) = (stream(), io::sink());
     let copied =
         BackupWriter::begin(&mut sink, &cluster()).unwrap().copy_groups(&stream[..stream.len() - 20]);
@@ -63,7 +63,7 @@ fn a_source_or_an_output_that_fails_is_an_error_and_no_missing_group() {
 }
 
 #[test]
-fn a_backup_tells_what_it_contains() {
+fn manifest_describes_the_contents_of_a_backup() {
     let manifest = backup(&small()).verify().unwrap();
     let orders = &manifest.groups[2];
     assert_eq!((&orders.name[..], orders.bytes, orders.blake2b.len()), ("orders", 15, 128));
@@ -87,7 +87,7 @@ fn every_changed_byte_is_noticed() {
 }
 
 #[test]
-fn every_truncation_and_a_second_backup_are_noticed_but_the_rest_of_a_device_is_ignored() {
+fn truncation_and_concatenation_are_detected_but_padding_is_ignored() {
     let bytes = small();
     for length in 0..bytes.len() {
         let error = backup(&bytes[..length]).verify().unwrap_err().to_string();
@@ -118,7 +118,7 @@ fn large_states_are_cut_into_parts_whose_order_is_checked() {
 }
 
 #[test]
-fn a_directory_cannot_be_started_until_the_manifest_is_checked_and_the_loss_accepted() {
+fn restored_directory_starts_only_if_verified_and_loss_is_accepted() {
     let (directory, bytes) = (tempfile::tempdir().unwrap(), small());
     let start = || Server::open(directory.path()).logger(discard()).start(());
     let mut changed = bytes.clone();
@@ -179,7 +179,7 @@ fn save(path: &Path, bytes: &[u8]) -> Result<(), RecoveryError> {
 }
 
 #[test]
-fn a_file_has_its_name_when_it_is_complete() {
+fn backup_file_is_renamed_into_place_only_when_complete() {
     let (directory, path) = file(b"the backup of yesterday");
     let mut output = Output::create(&path).unwrap();
     output.write_all(b"to").unwrap();

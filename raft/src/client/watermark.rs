@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_goes_on_with_a_log_that_begins_anew() {
+    fn watermark_is_reset_when_the_log_is_replaced() {
         let watermark = ReadWatermark::default();
         assert_eq!(read(&watermark, 0, Sequential, 1_000), at_least(0));
         let late = watermark.begin(Sequential, 0);

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_operators_ask_for_is_kept_in_order() {
+    fn tagged_events_warnings_and_errors_are_kept_in_order() {
         let events = EventLog::default();
         let logger = logger(&events);
         let of_group = logger.new(o!("group" => "orders"));

@@ -58,7 +58,7 @@ mod tests {
     use crate::admin::ServerStatus;
 
     #[test]
-    fn a_point_has_the_work_since_the_last_one_also_after_a_restart() {
+    fn points_show_the_rate_since_the_last_sample_even_after_a_restart() {
         let (mut history, begin) = (History::default(), Instant::now());
         for (step, uptime_ms, commands) in [(0, 100, 50), (1, 5_100, 100), (2, 10, 5), (800, 20, 5)] {
             let mut totals = Totals::default();

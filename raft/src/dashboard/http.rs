@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_understood_when_all_of_it_is_there() {
+    fn request_is_parsed_only_when_complete() {
         let request = b"GET /metrics?x=1 HTTP/1.1\r\nhost: localhost:8080\r\nAccept: */*\r\n\r\n";
         for length in 0..request.len() {
             assert_eq!(parse(&request[..length]).ok(), Some(None), "the first {length} bytes");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_no_request_for_a_page_is_refused() {
+    fn invalid_requests_get_a_4xx_status() {
         assert_eq!(status(b"POST / HTTP/1.1\r\nHost: a\r\n\r\n"), "405 Method Not Allowed");
         assert_eq!(status(b"GET / HTTP/1.1\r\n\r\n"), "400 Bad Request");
         assert_eq!(status(b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "400 Bad Request");

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_several_servers_tell_at_about_the_same_time_is_one_event() {
+    fn same_event_from_several_servers_is_merged() {
         let mut servers = [
             server(1, &[(1_000, "n3 leads"), (1_500, "n3 leads"), (90_000, "n3 leads")]),
             server(2, &[(1_200, "n3 leads"), (1_300, "n1 leads")]),

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_refused_after_it_has_ended_three_replays_and_is_tried_again_at_the_next_start() {
+    fn call_is_refused_after_three_crashes_and_retried_at_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
         let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
         assert_eq!(refused, [None, None, None, Some(7), None, Some(7)]);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_of_two_groups_that_end_the_process_are_both_refused_after_five_starts() {
+    fn crashing_calls_of_two_groups_are_both_refused_after_five_starts() {
         // Bit `n` of `winners` says which group is the first to reach its fatal call at start `n`.
         for winners in 0..64_u32 {
             let directory = tempfile::tempdir().unwrap();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_has_returned_is_no_suspect() {
+    fn crashes_at_different_calls_refuse_no_call() {
         let directory = tempfile::tempdir().unwrap();
         for ends_at in [3, 4, 5, 4, 9, 2, 1, 3, 2] {
             assert_eq!(run(directory.path(), Some(ends_at)), None);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_keeps_what_the_server_is_and_belongs_to_one_process() {
+    fn directory_persists_its_identity_and_is_locked_exclusively() {
         let directory = tempfile::tempdir().unwrap();
         let open = || DataDir::open(crate::env::file_system(), &directory.path().join("1"));
         let mut first = open().unwrap();
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_missing_or_newer_identity_is_no_new_server() {
+    fn damaged_missing_or_newer_identity_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let open = || DataDir::open(crate::env::file_system(), directory.path()).map(drop);
         open().unwrap();

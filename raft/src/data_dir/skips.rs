@@ -101,7 +101,7 @@ mod tests {
     const GROUP: GroupId = GroupId(3);
 
     #[test]
-    fn a_promise_lasts_until_its_round_has_ended_and_a_decision_for_ever() {
+    fn skip_promise_expires_with_its_round_but_a_decision_is_permanent() {
         let directory = tempfile::tempdir().unwrap();
         let open = || Skips::open(env::file_system(), directory.path().join("skips")).unwrap();
         let known = || [7, 8, 9].map(|index| open().is_skipped(GROUP, index));

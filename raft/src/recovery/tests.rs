@@ -96,7 +96,7 @@ fn kept<const N: usize>(logs: [GroupDataReport; N]) -> String {
 }
 
 #[test]
-fn the_last_term_counts_for_more_than_the_length_of_the_log() {
+fn higher_last_term_wins_over_a_longer_log() {
     assert_eq!(kept([log(2, &[(1, 90)]), log(2, &[(1, 2), (3, 3)])]), "3@3 of 3 from 2");
 }
 
@@ -117,7 +117,7 @@ fn a_hole_is_filled_only_with_an_entry_of_the_same_log() {
 }
 
 #[test]
-fn any_damage_to_four_entries_on_three_servers_loses_only_what_follows_an_entry_without_a_copy() {
+fn recovery_keeps_entries_up_to_the_first_without_an_intact_copy() {
     for damage in 0..1_u64 << 12 {
         let is_damaged = |server: u64, index: u64| (damage >> (4 * server + index - 2)) & 1 == 1;
         let reports = (0..3).map(|server| {
@@ -157,7 +157,7 @@ fn the_main_group_is_recovered_without_the_metadata() {
 }
 
 #[test]
-fn entries_after_a_gap_are_kept_only_if_they_are_proved_to_continue_the_others() {
+fn entries_after_a_gap_are_kept_only_if_they_provably_continue_the_log() {
     let late = |commit| log(commit, &[(1, 4), (3, 9)]).after_gap(4);
     assert_eq!(kept([late(4), log(4, &[(1, 4)])]), "9@3 of 9 from 2 1", "both know that 4 is committed");
     assert_eq!(kept([late(2), log(2, &[(1, 4), (3, 5)])]), "9@3 of 9 from 2 1", "both have entry 5");
@@ -215,7 +215,7 @@ fn survivors_that_have_committed_different_entries_are_not_merged() {
 
 /// The entry of the metadata that has decided the skip may be lost.
 #[test]
-fn a_skip_that_only_the_file_of_a_survivor_knows_is_kept() {
+fn skip_recorded_only_in_a_survivors_file_is_kept() {
     let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
     let mut survivor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
     let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));

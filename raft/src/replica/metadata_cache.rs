@@ -289,7 +289,7 @@ mod tests {
     /// Regression test: after two servers had moved one after the other, both started with their old tables, and never
     /// found each other again.
     #[test]
-    fn an_address_that_was_written_down_counts_until_the_table_has_caught_up() {
+    fn stored_address_is_used_until_the_table_has_caught_up() {
         let (cache, peers) = start("b:2");
         move_second(&cache, "b:0");
         assert_eq!(peers.of_second(), "b:2", "the table is older");
@@ -302,7 +302,7 @@ mod tests {
     /// Regression test: the table replaced the new address by the old one, so the server that had moved got no responses
     /// any more.
     #[test]
-    fn an_address_that_a_server_has_announced_stays_until_the_table_has_a_newer_one() {
+    fn announced_address_is_kept_until_the_table_has_a_newer_one() {
         let (cache, peers) = start("b:1");
         // It says so when it connects.
         peers.set_peer(NodeId(2), "b:2");
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_located_server_is_not_lost_to_an_older_table_and_not_located_after_its_removal() {
+    fn announced_address_beats_an_older_table_and_is_ignored_after_removal() {
         let (cache, peers) = start("b:1");
         cache.on_announce(NodeId(2), "b:2");
         // This is the address of this server.

@@ -88,7 +88,7 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     #[test]
-    fn only_groups_that_the_program_knows_better_are_outdated() {
+    fn group_is_outdated_only_if_the_program_supports_a_newer_version() {
         let versions = Versions::default();
         versions.register(GroupId::MAIN, 1);
         versions.register(GROUP, 3);

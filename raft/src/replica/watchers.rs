@@ -121,7 +121,7 @@ mod tests {
 
     /// For example, clients repeat their request every two seconds while nothing changes.
     #[test]
-    fn readers_who_have_gone_take_little_memory() {
+    fn dropped_watchers_are_swept() {
         let watchers = Watchers::default();
         (0..100_000).for_each(|_| drop(add(&watchers)));
         assert!(watchers.readers.lock().waiting.len() <= SWEEP_AFTER);

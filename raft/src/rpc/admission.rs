@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_of_connections_that_were_closed_keep_their_places_in_the_window() {
+    fn commands_of_closed_connections_still_count_against_the_window() {
         let control = AdmissionControl::new(0, 64, usize::MAX);
         let permits = [(); 5].map(|()| send(&mut Lanes::new(Arc::clone(&control)), 100));
         assert_eq!(permits.each_ref().map(Vec::len), [16, 1, 1, 1, 1]);

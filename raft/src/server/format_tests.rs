@@ -360,7 +360,7 @@ fn servers_and_clients_understand_responses_of_every_version() {
 }
 
 #[test]
-fn a_server_knows_itself_from_an_identity_of_every_version() {
+fn identity_files_of_every_version_can_be_read() {
     check(&IDENTITIES, &identities());
 }
 

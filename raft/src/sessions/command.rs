@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_numbers_come_back() {
+    fn maximum_values_round_trip() {
         let session = SessionId { index: LogIndex(u64::MAX), nonce: u64::MAX };
         let apply = SessionCommand::Apply {
             session,
@@ -302,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_a_command_or_an_error(kind in 0x2fu8..0x37, tail in prop::collection::vec(any::<u8>(), 0..60)) {
+        fn arbitrary_bytes_round_trip_or_fail_to_decode(kind in 0x2fu8..0x37, tail in prop::collection::vec(any::<u8>(), 0..60)) {
             let bytes = Bytes::from([&[kind][..], &tail].concat());
             if let Ok(command) = SessionCommand::decode(&bytes) {
                 prop_assert_eq!(SessionCommand::decode(&command.encode()), Ok(command));

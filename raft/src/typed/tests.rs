@@ -112,7 +112,7 @@ fn a_command_takes_no_more_memory_than_its_bytes() {
 }
 
 #[test]
-fn bytes_that_are_cut_short_or_too_long_or_of_another_format_are_an_error() {
+fn truncated_overlong_or_unknown_format_bytes_are_an_error() {
     let (command, state) = (encode(&put(300, "ab")).unwrap(), snapshot(&Typed::new(names())));
     let restore = |bytes: &[u8]| Typed::<Names>::default().restore(&mut &*bytes);
     for length in 0..command.len() {
@@ -151,7 +151,7 @@ impl Read for Failing<'_> {
 }
 
 #[test]
-fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
+fn snapshot_and_restore_propagate_io_errors() {
     let mut large = names();
     large.apply(put(2, &"x".repeat(1_000_000))).unwrap();
     for names in [names(), large] {
@@ -165,7 +165,7 @@ fn storage_hears_its_own_error_when_a_snapshot_cannot_be_written() {
 }
 
 #[test]
-fn sessions_keep_replies_and_pass_on_what_is_not_known() {
+fn sessions_keep_replies_and_report_unknown_commands() {
     use crate::node::internals::Machine as _;
 
     let host = Host::new();
@@ -197,7 +197,7 @@ fn sessions_keep_replies_and_pass_on_what_is_not_known() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_a_command_and_a_state_or_an_error(tail in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_decode_consistently_as_command_and_as_state(tail in prop::collection::vec(any::<u8>(), 0..80)) {
         let bytes = Bytes::from([&[2][..], &tail].concat());
         let known = Typed::<Names>::check(&bytes).is_ok();
         let applied = Typed::<Names>::default().try_apply(LogIndex(1), &bytes);

@@ -43,7 +43,7 @@ fn add(path: &Path) {
 }
 
 #[test]
-fn files_of_every_version_tell_a_peer_that_has_lost_its_data() {
+fn files_of_every_version_detect_a_peer_that_lost_its_data() {
     let latest = files::path(FILES[FILES.len() - 1]);
     if files::may_add() && !latest.exists() {
         add(&latest);

@@ -92,7 +92,7 @@ fn envelope(message: Message) -> Envelope {
 }
 
 #[test]
-fn messages_of_every_version_mean_what_they_meant() {
+fn messages_of_every_version_decode_unchanged() {
     check_messages();
     let messages = messages();
     for file in FILES {

@@ -44,7 +44,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn servers_of_every_version_go_on_where_they_were() {
+fn server_starts_from_data_directories_of_every_version() {
     let latest = files::path(DIRECTORIES[DIRECTORIES.len() - 1]);
     if files::may_add() && !latest.exists() {
         let made = tempfile::tempdir().unwrap();

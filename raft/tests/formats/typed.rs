@@ -48,7 +48,7 @@ fn names() -> Names {
 }
 
 #[test]
-fn values_of_every_version_mean_what_they_meant() {
+fn values_of_every_version_decode_unchanged() {
     check_values();
     let commands = commands();
     for file in FILES {

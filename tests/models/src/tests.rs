@@ -70,28 +70,28 @@ const FORGOTTEN_TERM: Bounds = Bounds { timeouts: 2, forgotten_terms: 1, ..NOTHI
 
 /// Refusals leave before their term is on the disk of their sender: see `docs/design.md`.
 #[test]
-fn refusals_that_leave_before_their_term_is_written_do_no_harm() {
+fn rejections_sent_before_their_term_is_persisted_are_safe() {
     let reached = "a message has a term that its sender has forgotten";
     expect_kept(Cluster::new(Start::New, FORGOTTEN_TERM), Some(17), reached);
 }
 
 /// The counterpart of the test above: with votes, the same crashes do harm.
 #[test]
-fn votes_that_leave_before_they_are_written_are_found() {
+fn planted_bug_of_sending_votes_before_persisting_is_found() {
     let flaw = Some(Flaw::ReportsVotesTooEarly);
     let found = explore(Cluster::with_flaw(Start::New, FORGOTTEN_TERM, flaw).checker());
     assert_eq!(broken(&found), [Guarantee::OneVoteATerm]);
 }
 
 #[test]
-fn writes_that_are_reported_too_early_are_found() {
+fn planted_bug_of_reporting_writes_too_early_is_found() {
     let bounds = Bounds { timeouts: 1, ..NOTHING };
     let found = explore(Cluster::with_flaw(Start::New, bounds, Some(Flaw::ReportsTooEarly)).checker());
     assert_eq!(broken(&found), [Guarantee::NothingCommittedIsLost]);
 }
 
 #[test]
-fn votes_that_a_crash_takes_back_are_found() {
+fn planted_bug_of_forgetting_votes_in_a_crash_is_found() {
     let bounds = Bounds { timeouts: 2, crashes: 1, ..NOTHING };
     let found = explore(Cluster::with_flaw(Start::New, bounds, Some(Flaw::ForgetsVotes)).checker());
     assert_eq!(broken(&found), [Guarantee::OneVoteATerm]);
@@ -120,12 +120,12 @@ fn expect_merging_hides_nothing(start: Start, bounds: Bounds, depth: u32) {
 }
 
 #[test]
-fn merging_hides_nothing_of_elections() {
+fn state_merging_hides_no_behaviour_in_elections() {
     expect_merging_hides_nothing(Start::New, Bounds { timeouts: 2, ..NOTHING }, 11);
 }
 
 #[test]
-fn merging_hides_nothing_of_faults() {
+fn state_merging_hides_no_behaviour_under_faults() {
     let bounds =
         Bounds { timeouts: 1, proposals: 1, crashes: 1, losses: 1, duplicates: 1, heartbeats: 1, ..NOTHING };
     expect_merging_hides_nothing(Start::Figure8, bounds, 7);

@@ -80,7 +80,7 @@ impl Follower {
 }
 
 #[test]
-fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() {
+fn follower_wakes_if_the_leaders_server_dies_while_it_quiesces() {
     explore(3, || {
         let (registry, follower) = (Registry::new(FailureDetector::default()), Follower::default());
         let registration = follower.register(&registry);
@@ -100,7 +100,7 @@ fn a_follower_wakes_up_if_the_server_of_its_leader_dies_while_it_falls_asleep() 
 
 /// For example, a group was removed from this server, and has a new replica there.
 #[test]
-fn a_node_is_woken_although_an_earlier_node_of_its_group_stopped_while_it_fell_asleep() {
+fn new_replica_is_woken_although_its_predecessor_stops_concurrently() {
     explore(3, || {
         let registry = Registry::new(FailureDetector::default());
         let earlier = Follower::default().register(&registry);

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_that_replays_is_understood() {
+    fn replay_command_parses_to_the_same_options() {
         let given =
             CommandLine::parse_from(["crash-test", "--nodes", "5", "--groups", "20", "--broken", "old-copy"]);
         let replay = given.replay(7);

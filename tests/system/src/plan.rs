@@ -153,14 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_draws_the_same_plan_and_another_another() {
+    fn plan_is_determined_by_seed_and_round() {
         assert_eq!(Plan::draw(7, 3, 5), Plan::draw(7, 3, 5));
         assert_ne!(Plan::draw(7, 3, 5), Plan::draw(7, 4, 5));
         assert_ne!(Plan::draw(7, 3, 5), Plan::draw(8, 3, 5));
     }
 
     #[test]
-    fn only_those_that_run_are_stopped_and_in_the_end_all_run() {
+    fn plan_stops_only_running_servers_and_ends_with_all_running() {
         for (seed, nodes) in (0..300).zip([1, 2, 3, 5].into_iter().cycle()) {
             for round in [1, 2] {
                 let mut up: BTreeSet<u64> = (1..=nodes).collect();

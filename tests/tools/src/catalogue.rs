@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mutants_text_stands_in_the_code_exactly_once() {
+    fn every_mutant_pattern_occurs_in_the_code_exactly_once() {
         for mutant in load(&root()).unwrap() {
             let original = fs::read_to_string(root().join(&mutant.file)).unwrap();
             let changed = mutant.change(&original).unwrap_or_else(|error| panic!("{error}"));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn every_known_bug_that_a_mutant_brings_back_has_its_row() {
+    fn every_known_bug_of_a_mutant_is_described_in_a_comment() {
         let text = ["raft", "tests"].map(|folder| comments(&root().join(folder))).concat();
         for mutant in load(&root()).unwrap() {
             if let Some(bug) = &mutant.known_bug {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_has_moved_or_stands_twice_is_told_apart() {
+    fn missing_and_ambiguous_patterns_give_different_errors() {
         let mutant = load(&root()).unwrap().swap_remove(0);
         let gone = mutant.change("other text").unwrap_err().to_string();
         assert!(gone.contains("stands 0 times") && gone.contains("the code has changed"), "{gone}");

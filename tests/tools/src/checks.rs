@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_tests_are_found_in_what_a_suite_prints() {
+    fn failed_tests_are_parsed_from_suite_output() {
         let libtest = "test a::b ... ok\ntest a::c ... FAILED\nreplay: QUORATE_SEED=7 cargo test\n";
         assert_eq!(failed_tests(libtest), ["a::c (seed 7)"]);
         let simulation = "violations in 7 of 198 seeds, each 12s long\ntest all ... FAILED\n";
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_check_is_told_with_the_known_ones() {
+    fn unknown_check_error_lists_the_known_checks() {
         let error = named(&["papers".to_owned()]).unwrap_err().to_string();
         assert!(error.contains("`papers`") && error.contains("paper, scripts"), "{error}");
     }

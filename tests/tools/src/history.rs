@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_run_knows_the_test_and_a_damaged_file_is_no_obstacle() {
+    fn history_persists_across_runs_and_tolerates_a_damaged_file() {
         let path = std::env::temp_dir().join(format!("quorate-mutants-{}.txt", std::process::id()));
         fs::write(&path, "damaged").unwrap();
         let mut history = History::open(path.clone());

@@ -79,14 +79,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn program_that_never_ends_is_ended() {
+    fn hanging_program_is_killed_after_the_timeout() {
         let ended =
             run_bounded(Command::new("sleep").arg("1000"), Duration::from_millis(50), |_| false).unwrap();
         assert!(ended.status.is_none());
     }
 
     #[test]
-    fn program_that_ends_is_told_by_its_status_and_both_outputs() {
+    fn exit_status_stdout_and_stderr_are_captured() {
         let mut command = Command::new("sh");
         let ended = run_bounded(
             command.args(["-c", "echo one; echo two >&2; exit 3"]),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn program_is_ended_when_it_has_printed_enough() {
+    fn program_is_killed_when_an_output_line_matches() {
         let mut command = Command::new("sh");
         command.args(["-c", "echo one; echo two; exec sleep 1000"]);
         let ended = run_bounded(&mut command, Duration::from_secs(500), |line| line == "two").unwrap();

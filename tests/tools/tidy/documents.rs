@@ -87,7 +87,7 @@ fn plain(path: &Path) -> PathBuf {
 }
 
 #[test]
-fn links_between_documents_lead_somewhere() {
+fn links_between_documents_resolve() {
     let mut offences = Vec::new();
     for document in documents() {
         for link in links(&read(&document)) {
@@ -139,7 +139,7 @@ fn part(text: &str, first: &str, last: &str) -> String {
 }
 
 #[test]
-fn the_first_pages_show_the_code_that_runs() {
+fn readme_and_crate_docs_match_the_quickstart_example() {
     let state = |path| part(&read(path), "#[derive(Clone, Default, Serialize, Deserialize)]", "}");
     let machine = |path| part(&read(path), "impl Replicated for Queue {", "}");
     let program = |path| part(&read(path), "use std::collections::VecDeque;", "```");

@@ -49,14 +49,14 @@ fn public_errors_show_their_text_through_debug() {
 }
 
 #[test]
-fn every_file_opens_with_what_it_is() {
+fn every_file_starts_with_a_module_doc_comment() {
     let silent = |file: &&Source| !file.lines.first().is_some_and(|line| line.starts_with("//! "));
     let offences: Vec<_> = sources().iter().filter(silent).map(|file| file.path.clone()).collect();
     expect_none(&offences, "open the file with `//!` and one sentence");
 }
 
 #[test]
-fn every_module_of_the_library_is_on_the_map() {
+fn every_module_is_listed_in_architecture_md() {
     let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
     let files = sources();
     // Only the folders directly in `raft/src` count. Each of them explains its own files.

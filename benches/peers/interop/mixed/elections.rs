@@ -51,7 +51,7 @@ fn vote_refused_to_shorter_log() {
 
 /// A node that was isolated first asks for pre-votes when it returns. It is refused while there is a leader.
 #[test]
-fn prevote_of_returning_node_disturbs_nobody() {
+fn prevote_of_returning_node_does_not_disrupt_the_leader() {
     for (mut cluster, leader, other) in each_pair() {
         cluster.elect(leader);
         let term = cluster.view(leader).term;
@@ -69,7 +69,7 @@ fn prevote_of_returning_node_disturbs_nobody() {
 /// Without pre-votes, a node that was isolated is in a later term. The leader, which may be of either kind, learns this
 /// term from the answer to its heartbeat. So the node can take part again.
 #[test]
-fn older_term_answered_frees_stuck_node() {
+fn response_to_stale_term_lets_a_node_with_a_higher_term_rejoin() {
     for mixture in ["oto", "ott", "too", "tot"] {
         let mut cluster =
             Cluster::with_settings(mixture, |_, _| Settings { pre_vote: false, ..Settings::default() });
@@ -92,7 +92,7 @@ fn older_term_answered_frees_stuck_node() {
 
 /// A leader of either kind steps down if no quorum answers, and a node of the other kind is elected.
 #[test]
-fn checkquorum_of_lonely_leader() {
+fn isolated_leader_steps_down_by_check_quorum() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -111,7 +111,7 @@ fn checkquorum_of_lonely_leader() {
 /// A node of either kind with a higher priority refuses to vote for a node whose log is not more up to date, and is
 /// elected itself.
 #[test]
-fn priority_is_heeded_by_the_other_kind() {
+fn election_priority_works_across_implementations() {
     for mixture in ["oto", "tot"] {
         let mut cluster = Cluster::with_settings(mixture, |id, _| Settings {
             priority: if id == 2 { 5 } else { 3 },
@@ -153,7 +153,7 @@ fn restart_of_either_kind() {
 
 /// A node that is behind learns the current term when its pre-vote is refused.
 #[test]
-fn prevote_refusal_brings_the_term() {
+fn rejected_prevote_updates_the_candidates_term() {
     for mixture in ["ott", "too"] {
         let mut cluster = Cluster::with_logs(mixture, &[&[1], &[1, 9], &[1, 9]]);
         cluster.on(1, |node| node.campaign());

@@ -177,7 +177,7 @@ fn leader_of_theirs_is_removed() {
 
 /// A leader of raft-rs commits an invalid change on request. It has no effect on nodes of either kind.
 #[test]
-fn change_without_sense_changes_nothing() {
+fn invalid_conf_change_has_no_effect() {
     for mixture in ["too", "tot"] {
         let mut cluster = Cluster::of(mixture);
         cluster.elect(1);
@@ -213,7 +213,7 @@ fn step_of_node_0_is_skipped() {
 /// A leader that has removed itself has the longest log, and is the only one that knows that its removal is committed.
 /// When another node asks for its vote, it refuses, and tells that node what is committed.
 #[test]
-fn removed_leader_tells_its_successor_what_is_committed() {
+fn removed_leader_sends_its_commit_index_in_a_vote_rejection() {
     for mixture in ["oo", "ot", "to", "tt"] {
         let mut cluster = Cluster::of(mixture);
         cluster.elect(1);

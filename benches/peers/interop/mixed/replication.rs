@@ -30,7 +30,7 @@ fn batches_reach_everybody() {
 
 /// Followers of either kind learn the new commit index without waiting for the next heartbeat.
 #[test]
-fn commit_is_told_at_once() {
+fn followers_learn_the_commit_index_without_a_heartbeat() {
     for (mixture, leader) in each_leader(3) {
         let mut cluster = Cluster::of(&mixture);
         cluster.elect(leader);
@@ -138,7 +138,7 @@ fn earliest_probe(cluster: &Cluster, id: u64) -> u64 {
 
 /// Appends and heartbeats of our nodes tell those of raft-rs the commit index, even if a notice is lost.
 #[test]
-fn commit_is_told_by_appends_and_heartbeats() {
+fn appends_and_heartbeats_carry_the_commit_index() {
     let mut cluster = Cluster::of("ott");
     cluster.elect(1);
     cluster.propose(1, "a");

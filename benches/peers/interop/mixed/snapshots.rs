@@ -156,7 +156,7 @@ fn snapshot_for_a_new_member() {
 
 /// A node of raft-rs ignores a snapshot that does not include it as a member. It accepts a later one that does.
 #[test]
-fn snapshot_from_before_it_joined_is_useless_to_theirs() {
+fn raft_rs_ignores_a_snapshot_from_before_it_joined() {
     let mut cluster = Cluster::with_spares("otot", &[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");

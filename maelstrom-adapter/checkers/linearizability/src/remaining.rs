@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_out_comes_back_to_its_place() {
+    fn put_back_restores_the_original_order() {
         let mut remaining = Remaining::new(5);
         let indices = |remaining: &Remaining| remaining.iter().collect::<Vec<_>>();
         [0, 3, 2].into_iter().for_each(|index| remaining.take_out(index));

@@ -118,13 +118,13 @@ mod tests {
     }
 
     #[test]
-    fn a_type_of_its_own_stays_and_a_number_of_its_own_does_not() {
+    fn reply_keeps_its_own_type_but_in_reply_to_is_overwritten() {
         let own = json!({ "type": "found", "in_reply_to": 3, "value": 1 });
         assert_eq!(reply(&own).unwrap(), r#"{"in_reply_to":-7,"type":"found","value":1}"#);
     }
 
     #[test]
-    fn what_is_no_object_is_refused() {
+    fn body_that_is_not_a_json_object_is_rejected() {
         assert_eq!(reply(&json!([1])), None);
         assert_eq!(reply(&"text"), None);
         assert_eq!(reply(&BTreeMap::from([((1, 2), 3)])), None, "keys must be strings");

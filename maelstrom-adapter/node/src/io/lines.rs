@@ -139,7 +139,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lines_come_out_however_the_stream_is_cut(
+        fn lines_are_reassembled_from_arbitrary_chunks(
             lines in prop::collection::vec("[a-z]{0,100}", 0..30),
             lengths in prop::collection::vec(1_usize..300, 1..10),
         ) {

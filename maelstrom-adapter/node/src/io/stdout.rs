@@ -1,8 +1,10 @@
 //! The queue for stdout. Many threads append lines, and one thread writes everything that has accumulated.
 
-use std::fmt;
-use std::io::{self, Write};
-use std::sync::{Arc, Condvar, Mutex};
+use std::{
+    fmt,
+    io::{self, Write},
+    sync::{Arc, Condvar, Mutex},
+};
 
 use crate::sync::{lock, wait};
 
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_written_in_one_call_also_after_the_box_was_closed() {
+    fn queued_lines_are_written_in_one_call_after_close() {
         let outbox = Outbox::default();
         outbox.push(b"a\n");
         outbox.push(b"b\n");
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_box_refuses_what_may_be_lost_and_takes_the_rest() {
+    fn full_outbox_rejects_only_droppable_messages() {
         let outbox = Outbox::default();
         outbox.push(&vec![b'x'; WAITING_BYTES_MAX + 1]);
         assert!(!outbox.push_unless_full(b"y"));

@@ -29,7 +29,7 @@ fn messages_that_come_before_init_are_handled_after_it() {
 }
 
 #[test]
-fn a_node_that_never_learns_who_it_is_refuses_requests_in_the_end() {
+fn requests_are_rejected_if_input_ends_before_init() {
     let mut node = Conversation::uninitialized(|_, _: Request| Ok(()));
     node.ask(json!({"type": "who"}));
     let (rest, result) = node.end();
@@ -64,7 +64,7 @@ fn an_error_of_the_handler_for_init_is_the_answer() {
 }
 
 #[test]
-fn an_init_that_makes_no_sense_is_refused_and_the_next_one_counts() {
+fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
     let mut node = Conversation::uninitialized(|_, _: Request| Ok(()));
     let mistakes = [
         (json!({"type": "init"}), "node_id"),

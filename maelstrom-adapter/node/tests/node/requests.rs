@@ -61,7 +61,7 @@ fn errors_have_the_numbers_of_the_protocol() {
 }
 
 #[test]
-fn what_is_no_message_is_dropped() {
+fn malformed_lines_are_dropped() {
     let mut node = Conversation::start(answer);
     let lines = [
         "hello",
@@ -90,7 +90,7 @@ fn what_is_no_message_is_dropped() {
 }
 
 #[test]
-fn handlers_that_wait_hold_up_nobody() {
+fn blocked_handlers_do_not_delay_other_requests() {
     const COUNT: usize = 50;
     let all = Barrier::new(COUNT);
     let mut node = Conversation::start(move |_, request| {

@@ -79,7 +79,7 @@ fn a_call_that_is_not_answered_ends_with_a_timeout() {
 }
 
 #[test]
-fn at_the_end_of_input_nobody_waits_for_answers() {
+fn pending_calls_fail_at_the_end_of_input() {
     let mut node = Conversation::start(answer);
     node.ask(json!({"type": "call"}));
     node.line();

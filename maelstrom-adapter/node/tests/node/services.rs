@@ -49,7 +49,7 @@ fn error(code: u32) -> Value {
 }
 
 #[test]
-fn requests_are_those_of_the_services() {
+fn requests_follow_the_protocol_of_each_service() {
     let mut node = Conversation::start(answer);
     let exchanges = [
         ("read", json!({"type": "read", "key": ["a", "b"]}), json!({"type": "read_ok", "value": 5})),
@@ -80,7 +80,7 @@ fn requests_are_those_of_the_services() {
 }
 
 #[test]
-fn a_key_that_is_not_there_has_no_value_and_other_errors_pass_on() {
+fn missing_key_reads_as_none_and_other_errors_propagate() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "read"}));
     serve(&mut node, "seq-kv", &json!({"type": "read", "key": ["a", "b"]}), &error(20));
@@ -91,7 +91,7 @@ fn a_key_that_is_not_there_has_no_value_and_other_errors_pass_on() {
 }
 
 #[test]
-fn an_update_begins_anew_if_another_one_came_first() {
+fn update_is_retried_after_a_cas_conflict() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "update"}));
     let read = json!({"type": "read", "key": "key"});
@@ -104,7 +104,7 @@ fn an_update_begins_anew_if_another_one_came_first() {
 }
 
 #[test]
-fn an_update_whose_fate_is_unknown_is_not_tried_again() {
+fn update_with_an_unknown_outcome_is_not_retried() {
     let mut node = Conversation::start(answer);
     let id = node.ask(json!({"type": "update"}));
     serve(&mut node, "seq-kv", &json!({"type": "read", "key": "key"}), &error(20));

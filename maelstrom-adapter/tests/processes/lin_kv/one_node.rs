@@ -1,8 +1,10 @@
 //! Tests a single `lin-kv` process: its answers, and the errors that it survives.
 
-use std::io::{Read as _, Write as _};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::{
+    io::{Read as _, Write as _},
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 
@@ -54,7 +56,7 @@ fn keys_are_compared_by_content_and_values_come_back_as_they_were_sent() {
 }
 
 #[test]
-fn lines_that_are_no_messages_are_dropped_and_the_node_lives_on() {
+fn malformed_lines_are_dropped_and_the_node_keeps_running() {
     let mut node = Lone::start();
     let lines: [&[u8]; 14] = [
         b"hello\n",
@@ -84,7 +86,7 @@ fn lines_that_are_no_messages_are_dropped_and_the_node_lives_on() {
 }
 
 #[test]
-fn requests_that_make_no_sense_are_answered_with_definite_errors() {
+fn invalid_requests_get_definite_errors() {
     let mut node = Lone::start();
     assert_eq!(code(&node.call(&json!({"type": "delete", "key": 1}))), 10);
     assert_eq!(code(&node.call(&json!({"type": "append_request", "raft": "AAAA"}))), 10);
@@ -127,7 +129,7 @@ fn requests_to_a_node_without_init_are_refused_in_the_end() {
 }
 
 #[test]
-fn an_init_that_makes_no_sense_is_refused_and_the_next_one_counts() {
+fn invalid_init_is_rejected_and_a_later_valid_one_is_accepted() {
     let mut node = Lone::uninitialized();
     let mistakes = [
         (json!({"type": "init"}), "node_id"),
@@ -234,7 +236,7 @@ fn at_the_end_of_input_every_answer_is_given_and_the_node_ends_cleanly() {
 }
 
 #[test]
-fn a_node_that_was_never_told_who_it_is_ends_cleanly() {
+fn node_exits_cleanly_without_init() {
     let node = Lone::uninitialized();
     let (status, log) = node.process.end();
     assert!(status.success(), "{log}");
@@ -275,7 +277,7 @@ fn malformed_messages_of_peers_are_dropped_and_the_node_lives_on() {
 }
 
 #[test]
-fn a_node_whose_output_nobody_reads_any_more_ends_and_says_why() {
+fn node_exits_with_an_error_when_stdout_is_closed() {
     let mut child = spawn();
     drop(child.stdout.take());
     let mut stdin = child.stdin.take().unwrap();

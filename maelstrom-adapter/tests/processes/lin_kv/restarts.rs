@@ -40,7 +40,7 @@ fn a_node_that_was_killed_goes_on_from_its_directory() {
 }
 
 #[test]
-fn nodes_that_share_the_flag_have_directories_of_their_own_and_forget_nothing_when_all_are_killed() {
+fn nodes_with_the_same_data_dir_flag_lose_nothing_when_all_are_killed() {
     let mut cluster = Cluster::start_with(3, &["--data-dir", directory("shared").to_str().unwrap()]);
     for life in 0..4 {
         for (number, node) in ["n1", "n2", "n3"].into_iter().enumerate() {

@@ -73,7 +73,7 @@ fn a_forwarded_write_that_is_delivered_again_later_is_not_applied_again() {
 }
 
 #[test]
-fn a_write_that_is_denied_never_happens_and_a_leader_cut_off_denies_nothing_it_appended() {
+fn isolated_leader_gives_definite_errors_only_for_writes_without_effect() {
     let mut cluster = Cluster::start(3);
     cluster.insist("n1", &write("k", "before"));
     cluster.fate = |_| Fate::Drop;
@@ -92,7 +92,7 @@ fn a_write_that_is_denied_never_happens_and_a_leader_cut_off_denies_nothing_it_a
 }
 
 #[test]
-fn the_majority_goes_on_without_a_node_and_the_minority_denies() {
+fn majority_stays_available_and_minority_rejects_reads() {
     let mut cluster = Cluster::start(3);
     // n1 has campaigned first, so it is usually the leader that is lost.
     cluster.fate =

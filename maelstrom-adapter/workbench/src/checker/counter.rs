@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn in_the_end_the_sum_is_right() {
+    fn final_read_must_equal_the_sum() {
         let history = [add(1, 3), add(2, -2), read(3, 0), failed(4, Request::Add { delta: 5 })];
         for value in -3..9 {
             let expected = if value == 1 { vec![] } else { vec!["1 wrong value in the end"] };
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_of_unknown_outcome_count_or_not() {
+    fn additions_with_unknown_outcome_may_or_may_not_count() {
         let doubtful = |number, delta| unknown(number, Request::Add { delta });
         let history = [add(1, 10), doubtful(2, 1), doubtful(3, 1), doubtful(4, 5), doubtful(5, -20)];
         assert_eq!(sums(&history), [(-10, -8), (-5, -3), (10, 12), (15, 17)]);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_is_more_than_all_additions_by_then() {
+    fn read_outside_the_range_of_earlier_additions_is_reported() {
         let history = |value| [add(1, 3), add(2, -2), read(3, value), add(4, 5)];
         for value in -3..9 {
             let expected = if (-2..=3).contains(&value) { vec![] } else { vec!["1 impossible value"] };
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_read_in_the_end_nothing_is_known() {
+    fn missing_final_read_is_reported() {
         let findings = check(&[add(1, 3), read(2, 3)], &names());
         assert_eq!(problems(&findings), ["there were additions, but no read succeeded in the end"]);
     }

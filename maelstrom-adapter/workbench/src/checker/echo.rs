@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_wrong_answers_and_so_are_timeouts_of_nodes_that_are_not_paused() {
+    fn errors_are_wrong_answers_and_timeouts_too_unless_nodes_are_paused() {
         let request = || Request::Echo { echo: "a".to_owned() };
         let history = [failed(1, request()), unknown(2, request())];
         assert_eq!(problems(&check(&history, &names(), false)), ["2 wrong answers"]);

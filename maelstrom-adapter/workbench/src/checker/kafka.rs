@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_is_told_with_the_operations_that_show_it() {
+    fn problem_report_lists_the_offending_operations() {
         let sent = (0..9).map(|number| send(1 + number, 10 + number, number.into()));
         let read: Vec<_> =
             (0..9).filter(|number| *number != 6).map(|number| (number.into(), 10 + number)).collect();

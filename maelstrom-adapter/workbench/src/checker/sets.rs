@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_confirmed_may_be_missing_until_it_is_read() {
+    fn unacknowledged_element_may_be_missing_until_it_is_read() {
         let doubtful = || unknown(1, Request::Add(0));
         assert_found(&[doubtful(), read(2, &[])], &[]);
         assert_found(&[doubtful(), read(2, &[0]), read(3, &[])], &["1 lost element"]);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_lost_element_is_told_with_who_knew_and_who_misses_it() {
+    fn lost_element_report_lists_the_reads_that_saw_and_missed_it() {
         let history = [add(1, 0), read(2, &[0]), read(3, &[0]), read(4, &[])];
         let findings = check(&history, &names());
         let explanation = "\

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn availability_is_what_was_asked_for() {
+    fn availability_below_the_required_level_is_reported() {
         let half = run(&[(1, OK), (2, FAILED)], None);
         assert_eq!(problem(&half, Some(Availability::AtLeast(0.5))), None);
         assert_eq!(problem(&Finished::default(), Some(Availability::AtLeast(0.5))), None, "with --rate 0");

@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn kills_overlap_but_nobody_is_killed_twice_and_everybody_is_started_again() {
+    fn overlapping_kills_hit_only_running_nodes_and_all_are_restarted() {
         let mut is_whole_cluster_hit = false;
         let mut is_second_kill_seen = false;
         for seed in 0..20 {
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_drawn_does_not_depend_on_how_late_a_step_is_noticed() {
+    fn fault_schedule_does_not_depend_on_polling_delay() {
         let kinds = [FaultKind::Kill, FaultKind::Partition];
         let at_once = steps(&kinds, 5).into_iter().map(|(_, step)| step).collect::<Vec<_>>();
         let start = Instant::now();

@@ -3,8 +3,7 @@
 //! A message between nodes is passed on unchanged. A reply to a client must match the schema of the workload exactly,
 //! because an unexpected field is a bug of the node.
 
-use std::borrow::Cow;
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_the_schema_are_understood() {
+    fn replies_that_match_the_schema_are_parsed() {
         let reply = |body, asked| parse_answer::<Reply>(body, asked);
         let read = |value| Ok(Answer::Ok(Reply::ReadOk { value }));
         assert_eq!(reply(r#"{"type":"read_ok","in_reply_to":7,"value":null}"#, "read"), read(json!(null)));
@@ -224,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_beside_the_schema_are_reported() {
+    fn replies_that_violate_the_schema_are_reported() {
         let mistakes = [
             (r#"{"type":"read_ok","in_reply_to":7}"#, "read", "value"),
             (r#"{"type":"write_ok","in_reply_to":7,"key":1}"#, "write", "key"),
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_reported() {
+    fn malformed_lines_are_reported() {
         let mistakes = [
             "hello",
             "[]",
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_opaque_but_for_where_they_go() {
+    fn messages_between_nodes_are_routed_without_validating_the_body() {
         let destination = |line| parse(line).map(|line| line.map(|line| (line.destination, line.kind)));
         let vote = r#"{"src":"n1","dest":"n0","body":{"a":{"type":"x"},"type":"vote","n":1e999}}"#;
         assert_eq!(destination(vote), Ok(Some((Destination::Node(0), Some("vote".to_owned())))));

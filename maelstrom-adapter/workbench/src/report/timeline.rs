@@ -3,8 +3,10 @@
 //! The page is a template with the data of the run as JSON. It draws on a canvas, so it can show hundreds of thousands
 //! of operations. If there are more, some of the successful ones are left out, and the page says so.
 
-use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use serde_json::{Value, json};
 
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_holds_the_run() {
+    fn page_contains_the_operations_and_faults() {
         let finished = Finished {
             faults: vec![FaultRecord {
                 kind: FaultKind::Pause,
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_thinned_out_but_keeps_what_matters() {
+    fn long_run_is_sampled_but_keeps_unknown_and_flagged_operations() {
         let operation = |call, outcome| Operation {
             client: 1,
             row: 0,

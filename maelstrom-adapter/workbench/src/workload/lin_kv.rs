@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_left_behind_are_read_now_and_then_and_not_changed() {
+    fn retired_keys_are_still_read_but_never_written() {
         let mut workload = workload(6, 3);
         let requests: Vec<Request> = (0..6000).map(|count| workload.next(count % 6)).collect();
         let is_former = |(place, request): &(usize, &Request)| {
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn many_replaced_clients_bring_a_fresh_key() {
+    fn key_is_retired_after_many_clients_were_replaced() {
         let mut workload = workload(6, 3);
         let key = workload.next(0).key();
         (0..CLIENTS_PER_KEY).for_each(|_| workload.replaced(4));

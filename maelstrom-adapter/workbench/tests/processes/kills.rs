@@ -9,7 +9,7 @@ const KILLS: &str = "--node-count 3 --concurrency 4n --rate 400 --latency 2 --ne
      --data-dir-flag=--data-dir";
 
 #[test]
-fn a_cluster_that_remembers_is_valid_amid_kills_and_the_records_show_them() {
+fn durable_cluster_is_valid_under_kills_and_the_report_lists_them() {
     let directory = directory("kills");
     let output = workbench(
         &directory,
@@ -46,24 +46,24 @@ fn assert_found_out(directory: &Path, node: &str, flags: &str) {
 }
 
 #[test]
-fn nodes_that_forget_all_when_they_are_killed_are_found_out() {
+fn nodes_that_lose_all_state_when_killed_are_detected() {
     assert_found_out(&directory("forgets-all"), TEST_NODE, "-- hand-over --bug forgets-all");
 }
 
 #[test]
-fn nodes_that_forget_a_hand_over_when_they_are_killed_are_found_out() {
+fn nodes_that_lose_a_hand_over_when_killed_are_detected() {
     assert_found_out(&directory("forgets-hand-over"), TEST_NODE, "-- hand-over --bug forgets-hand-over");
 }
 
 #[test]
-fn lin_kv_without_a_directory_is_found_out() {
+fn lin_kv_without_a_data_dir_is_invalid_under_kills() {
     let directory = directory("lin-kv-in-memory");
     let forgetful = script(&directory, &format!("exec {} --log-level warning", lin_kv()));
     assert_found_out(&directory, &forgetful.display().to_string(), "");
 }
 
 #[test]
-fn lin_kv_remembers_in_its_directory() {
+fn lin_kv_with_a_data_dir_is_valid_under_kills() {
     // The runs are short, so elections must be too.
     let slow_disk = "--lose-unsynced --sync-ms 5 --election-ticks 8";
     let small_log = "--segment-bytes 16384 --compact-after-bytes 2048 --keep-entries 5";
@@ -82,7 +82,7 @@ fn lin_kv_remembers_in_its_directory() {
 }
 
 #[test]
-fn a_node_that_does_not_come_back_is_reported_with_its_last_words() {
+fn node_that_fails_to_restart_is_reported_with_its_stderr() {
     let answers_forever = format!("{INIT_OK}\ncat > /dev/null");
     let says_no = r#"read -r line
 node=$(echo "$line" | sed 's/.*"node_id":"\([^"]*\)".*/\1/')

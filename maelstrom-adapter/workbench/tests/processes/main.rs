@@ -9,8 +9,10 @@
 mod kills;
 mod planted_bugs;
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
 
 const WORKBENCH: &str = env!("CARGO_BIN_EXE_workbench");
 const TEST_NODE: &str = env!("CARGO_BIN_EXE_test-node");
@@ -86,7 +88,7 @@ fn a_correct_cluster_is_valid_amid_faults() {
 }
 
 #[test]
-fn a_write_that_is_lost_on_a_change_of_leader_is_found_out() {
+fn write_lost_on_a_leader_change_is_detected() {
     let directory = directory("lost-on-leader-change");
     let output = on_test_node(
         &directory,
@@ -165,7 +167,7 @@ fn nodes_are_told_their_neighbours_before_clients_ask() {
 }
 
 #[test]
-fn a_node_that_ends_is_reported_with_its_last_words() {
+fn node_that_exits_is_reported_with_its_stderr() {
     let directory = directory("ends");
     let node = script(&directory, &format!("{INIT_OK}\nread -r line\necho 'out of cheese' >&2\nexit 3"));
     let output = workbench(&directory, &format!("--bin {} --node-count 1 --time-limit 5", node.display()));
@@ -175,7 +177,7 @@ fn a_node_that_ends_is_reported_with_its_last_words() {
 }
 
 #[test]
-fn what_cannot_be_run_says_what_to_do() {
+fn setup_errors_exit_with_advice() {
     let directory = directory("environment");
     let node = script(&directory, "echo 'no license' >&2; exit 1");
     let mistakes = [

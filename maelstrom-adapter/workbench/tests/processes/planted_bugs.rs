@@ -89,7 +89,7 @@ fn try_node(workload: &str, bug: &str, expected: &str) -> (String, bool) {
 }
 
 #[test]
-fn flawed_nodes_are_convicted_of_their_flaws_and_sound_ones_are_not() {
+fn flawed_nodes_are_detected_and_correct_nodes_pass() {
     let sound = ("", "verdict: valid");
     let workloads = WORKLOADS.map(|(workload, bugs)| {
         let tries = move || {

@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use super::*;
 
 #[test]
-fn the_command_proves_itself_with_a_certificate() {
+fn cli_authenticates_with_a_certificate() {
     let data = tempfile::tempdir().unwrap();
     let path = |name: &str| data.path().join(name);
     let key = KeyPair::generate().unwrap();

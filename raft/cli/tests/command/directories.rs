@@ -38,7 +38,7 @@ fn inspect_reports_a_lost_identity_beside_a_good_log() {
 }
 
 #[test]
-fn inspect_tells_a_good_log_from_a_damaged_one() {
+fn inspect_distinguishes_an_intact_log_from_a_damaged_one() {
     let mut cluster = Cluster::of(1);
     cluster.servers[0].call(()).unwrap();
     let directory = cluster.directory(&cluster.addresses[0]);
@@ -94,7 +94,7 @@ fn inspect_tells_a_good_log_from_a_damaged_one() {
 }
 
 #[test]
-fn a_cluster_goes_on_with_what_one_of_three_servers_holds() {
+fn cluster_is_recovered_from_one_of_three_data_directories() {
     let mut cluster = Cluster::of(3);
     cluster.servers[0].call(()).unwrap();
     wait_until("all have applied the same", || {

@@ -51,7 +51,7 @@ fn the_cluster_may_be_named_by_the_environment() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
+fn broken_pipe_on_stdout_is_not_an_error() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let ended = Command::new(COMMAND).args(["completions", "bash"]).stdout(writer).output().unwrap();

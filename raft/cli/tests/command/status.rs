@@ -64,7 +64,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
 }
 
 #[test]
-fn members_and_groups_show_who_is_where() {
+fn members_and_groups_commands_list_the_replicas() {
     let cluster = Cluster::of(3);
     let groups: Vec<_> = cluster
         .servers

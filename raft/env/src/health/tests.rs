@@ -13,14 +13,14 @@ fn warnings(alert: &mut Alert, delay: u32, seconds: std::ops::Range<u32>) -> Vec
 }
 
 #[test]
-fn warnings_of_a_state_that_lasts_become_rare() {
+fn warnings_for_a_persistent_condition_back_off() {
     assert_eq!(warnings(&mut Alert::default(), 0, 5..400), [5, 15, 35, 75, 155, 315]);
     let in_a_day = warnings(&mut Alert::default(), 0, 0..86_400);
     assert!((20..=35).contains(&in_a_day.len()), "about one an hour: {in_a_day:?}");
 }
 
 #[test]
-fn the_end_is_logged_once_and_only_after_a_warning() {
+fn recovery_is_logged_once_and_only_after_a_warning() {
     let mut alert = Alert::default();
     assert_eq!(warnings(&mut alert, 5, 0..5), [0; 0], "it may be over in a moment");
     assert_eq!(alert.clear(5 * SECOND), None);
@@ -31,7 +31,7 @@ fn the_end_is_logged_once_and_only_after_a_warning() {
 }
 
 #[test]
-fn a_state_that_comes_and_goes_is_not_warned_of_each_time() {
+fn warnings_for_a_flapping_condition_are_rate_limited() {
     let mut alert = Alert::default();
     let lines = (0..100).filter(|second| {
         let now = *second * SECOND;
@@ -54,7 +54,7 @@ fn names(conditions: &Conditions) -> Vec<String> {
 }
 
 #[test]
-fn a_critical_condition_is_shown_at_once_and_first_and_another_one_after_its_delay() {
+fn critical_conditions_are_listed_first_and_without_delay() {
     let conditions = Conditions::new(discard());
     raise!(conditions, Kind::DiskAlmostFull, "");
     raise!(conditions, Kind::UpgradeDelayed, "");
@@ -79,7 +79,7 @@ fn groups_and_other_servers_have_their_own_conditions() {
 }
 
 #[test]
-fn a_new_list_ends_only_the_conditions_of_its_kinds() {
+fn replace_clears_only_conditions_of_the_given_kinds() {
     let server = Conditions::new(discard());
     let stalled = |group| (server.of_group(group), Kind::ReplicaStalled, String::new());
     raise!(server.of_group("a"), Kind::DiskFull, "");
@@ -98,7 +98,7 @@ fn the_main_group_is_listed_however_many_others_have_the_same_condition() {
 }
 
 #[test]
-fn an_event_is_logged_rarely_and_is_no_condition() {
+fn event_is_rate_limited_and_raises_no_condition() {
     let conditions = Conditions::new(discard());
     assert_eq!([0; 3].map(|_| conditions.count_event("overloaded")), [true, false, false]);
     assert!(!conditions.after(HOUR).count_event("unattached"), "it is normal for a moment");
@@ -106,6 +106,6 @@ fn an_event_is_logged_rarely_and_is_no_condition() {
 }
 
 #[test]
-fn a_kind_of_a_later_release_is_understood() {
+fn kind_from_a_newer_release_is_decoded_as_unknown() {
     assert_eq!(serde_json::from_str::<Kind>("\"disk_on_fire\"").unwrap(), Kind::Unknown);
 }

@@ -59,7 +59,7 @@ mod tests {
     const MAX: Duration = Duration::from_millis(100);
 
     #[test]
-    fn waits_double_up_to_the_limit_and_begin_anew_after_success() {
+    fn delay_doubles_up_to_the_limit_and_can_be_reset() {
         let mut backoff = Backoff::new(MIN, MAX, 1);
         for span in [10, 20, 40, 80, 100, 100].map(Duration::from_millis) {
             let wait = backoff.next();
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn the_seed_decides_and_two_seeds_part() {
+    fn jitter_is_determined_by_the_seed() {
         let waits = |seed| {
             let mut backoff = Backoff::new(MIN, MAX, seed);
             std::array::from_fn::<_, 8, _>(|_| backoff.next())

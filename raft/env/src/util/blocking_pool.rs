@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_done_by_a_few_threads_that_go_in_the_end() {
+    fn all_tasks_run_on_a_bounded_number_of_threads_that_exit_when_idle() {
         let pool = BlockingPool::new("test".to_owned(), 2);
         let [running, most, done] = [0; 3].map(|_| Arc::new(AtomicUsize::new(0)));
         let task = |number: usize| {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_called_off_before_it_has_begun_ends_at_once() {
+    fn cancelled_task_that_has_not_started_is_dropped_at_once() {
         let pool = BlockingPool::new("test".to_owned(), 1);
         let (go_on, may_go_on) = bounded::<()>(0);
         pool.run(Box::new(move || assert!(may_go_on.recv().is_err()))).unwrap();

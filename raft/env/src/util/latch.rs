@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_is_when_the_other_side_is_dropped() {
+    fn latch_opens_when_its_guard_is_dropped() {
         let (alive, ended) = LatchGuard::new();
         assert!(!ended.wait(Duration::ZERO));
         let thread = thread::spawn(move || drop(alive));

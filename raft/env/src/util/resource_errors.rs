@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lack_of_descriptors_is_found_behind_the_name_of_a_file() {
+    fn descriptor_exhaustion_is_detected_in_a_wrapped_error() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot open a file")]
         struct Named(#[source] io::Error);
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passes_is_told_from_what_is_broken() {
+    fn resource_exhaustion_is_distinguished_from_permanent_errors() {
         for passing in [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE] {
             assert!(is_out_of_descriptors(&passing.into()), "{passing}");
         }

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_back_as_what_it_was() {
+    fn file_names_round_trip_and_foreign_names_are_ignored() {
         let directory = Path::new("log");
         let last = EntryId::new(3, 1 << 60);
         let snapshots = [GroupId::DEFAULT, GroupId(u32::MAX)].map(|group| FileName::Snapshot(group, last));

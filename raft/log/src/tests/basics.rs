@@ -19,7 +19,7 @@ fn a_new_log_is_empty_and_has_its_initial_members() {
 }
 
 #[test]
-fn what_was_synced_is_there_after_reopening() {
+fn synced_writes_survive_reopening() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&Ready { hard_state: Some(hard_state(2, 1, 0)), ..ready_of(run(2, 1, 3)) }).unwrap();
@@ -33,7 +33,7 @@ fn what_was_synced_is_there_after_reopening() {
 }
 
 #[test]
-fn what_was_only_staged_is_not_seen() {
+fn staged_writes_are_invisible_until_synced() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.stage(&ready_of(run(1, 1, 3))).unwrap();
@@ -65,7 +65,7 @@ fn several_readys_become_durable_with_one_write_to_each_zone_and_one_flush() {
 }
 
 #[test]
-fn a_vote_beside_runs_of_no_entries_is_written() {
+fn vote_with_an_empty_entry_batch_is_persisted() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&Ready { hard_state: Some(hard_state(4, 2, 0)), ..ready_of(Entries::EMPTY) }).unwrap();
@@ -74,7 +74,7 @@ fn a_vote_beside_runs_of_no_entries_is_written() {
 }
 
 #[test]
-fn a_log_goes_on_over_many_segments() {
+fn log_spans_many_segments() {
     let directory = directory();
     let mut storage = open(directory.path());
     let mut expected = Vec::new();
@@ -89,7 +89,7 @@ fn a_log_goes_on_over_many_segments() {
 }
 
 #[test]
-fn a_frame_larger_than_a_segment_gets_one_of_its_size() {
+fn frame_larger_than_a_segment_is_written_and_recovered() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run_of_bytes(1, 1, 3, 40_000))).unwrap();
@@ -161,7 +161,7 @@ fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
 
 /// A damaged copy of an entry is replaced by the original only if the log contains that.
 #[test]
-fn a_log_contains_no_entry_of_another_term_and_not_its_base() {
+fn contains_is_false_for_another_term_and_for_the_snapshot_index() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage
@@ -176,7 +176,7 @@ fn a_log_contains_no_entry_of_another_term_and_not_its_base() {
 }
 
 #[test]
-fn a_log_keeps_its_incarnation_and_another_has_another() {
+fn incarnation_is_stable_per_log_and_differs_between_logs() {
     let (one, other) = (directory(), directory());
     let by_chance = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let incarnation = |path: &Path| open_with(by_chance.clone(), path, logger()).unwrap().incarnation();
@@ -224,7 +224,7 @@ fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
 }
 
 #[test]
-fn zeros_are_written_only_when_no_old_segment_has_come_back() {
+fn segments_are_zero_filled_only_if_none_can_be_recycled() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     let zeros = |storage: &mut DiskStorage, first: u64, last: u64| {

@@ -22,7 +22,7 @@ impl Drain for Lines {
 }
 
 #[test]
-fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
+fn low_disk_space_and_its_recovery_are_logged() {
     let (directory, files, lines) = (directory(), Observed::default(), Lines::default());
     files.set_free_bytes(7 * options(&files).segment_bytes);
     let logger = Logger::root(lines.clone(), o!());
@@ -45,7 +45,7 @@ fn a_disk_that_is_almost_full_is_told_of_until_there_is_room_again() {
 }
 
 #[test]
-fn a_failure_to_prepare_the_next_segment_is_a_condition_unless_the_disk_is_only_full() {
+fn failed_segment_preallocation_raises_a_condition_unless_disk_is_full() {
     for (kind, is_raised) in [(io::ErrorKind::PermissionDenied, true), (io::ErrorKind::StorageFull, false)] {
         let (directory, files) = (directory(), Observed::default());
         let log = try_open_log(&files, directory.path()).unwrap();

@@ -16,7 +16,7 @@ fn group(log: &DiskLog, id: u32) -> DiskStorage {
 }
 
 #[test]
-fn groups_share_a_write_and_a_flush_and_keep_apart() {
+fn groups_share_one_write_and_flush_but_keep_separate_logs() {
     let (directory, files) = (directory(), Observed::default());
     let log = try_open_log(&files, directory.path()).unwrap();
     let mut groups = [3, 0, 7].map(|id| group(&log, id));
@@ -44,7 +44,7 @@ fn groups_share_a_write_and_a_flush_and_keep_apart() {
 }
 
 #[test]
-fn a_group_that_was_begun_and_not_written_is_begun_again() {
+fn group_that_was_never_written_is_not_persisted() {
     let directory = directory();
     let log = open_log(directory.path());
     drop(group(&log, 5));
@@ -73,7 +73,7 @@ fn a_group_has_one_storage_at_a_time() {
 }
 
 #[test]
-fn a_removed_replica_never_begins_again() {
+fn removed_replica_cannot_be_reopened() {
     let directory = directory();
     let (first, second) = (NodeId(1), NodeId(1 << 32 | 1));
     let mut log = open_log(directory.path());
@@ -215,7 +215,7 @@ fn hazard_10_groups_that_are_rarely_written_keep_no_old_segments() {
 
 /// There are so many groups that a single flush cannot write all of them again.
 #[test]
-fn what_is_staged_is_not_lost_when_its_group_is_written_again() {
+fn staged_entries_survive_a_rewrite_of_their_group() {
     const ROUNDS: u64 = 40;
     let directory = directory();
     let log = open_log(directory.path());
@@ -238,7 +238,7 @@ fn what_is_staged_is_not_lost_when_its_group_is_written_again() {
 }
 
 #[test]
-fn the_mark_of_a_removed_replica_keeps_its_segment_until_it_is_repeated() {
+fn tombstone_of_a_removed_replica_survives_segment_deletion() {
     let directory = directory();
     let mut log = open_log(directory.path());
     drop(group(&log, 2));
@@ -304,7 +304,7 @@ fn hazard_10_a_group_that_makes_no_snapshot_is_copied_whatever_its_size() {
 }
 
 #[test]
-fn hazard_10_neither_many_idle_groups_nor_restarts_keep_the_log_from_shrinking() {
+fn hazard_10_log_shrinks_despite_idle_groups_and_restarts() {
     let directory = directory();
     let log = open_log(directory.path());
     (2..22).for_each(|id| group(&log, id).write(&ready_of(run_of_bytes(1, 1, 1, 5000))).unwrap());
@@ -316,7 +316,7 @@ fn hazard_10_neither_many_idle_groups_nor_restarts_keep_the_log_from_shrinking()
 }
 
 #[test]
-fn entries_with_which_a_follower_catches_up_stay_until_they_cost_too_much() {
+fn entries_retained_for_a_follower_are_dropped_at_the_size_limit() {
     let directory = directory();
     let log = open_log(directory.path());
     let (mut busy, mut long) = (group(&log, 1), group(&log, 2));

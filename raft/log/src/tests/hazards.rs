@@ -37,7 +37,7 @@ fn hazard_01_parts_of_two_writes_do_not_make_one() {
 }
 
 #[test]
-fn hazard_01_nothing_behind_a_hole_is_taken() {
+fn hazard_01_frames_after_a_torn_frame_are_discarded() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -58,7 +58,7 @@ fn hazard_01_nothing_behind_a_hole_is_taken() {
 }
 
 #[test]
-fn hazard_02_after_a_failed_flush_nothing_is_written_or_promised_any_more() {
+fn hazard_02_all_writes_fail_after_a_failed_flush() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -80,7 +80,7 @@ fn hazard_02_after_a_failed_flush_nothing_is_written_or_promised_any_more() {
 }
 
 #[test]
-fn hazard_02_what_a_failed_flush_has_left_is_written_again_before_it_counts() {
+fn hazard_02_data_of_a_failed_flush_is_rewritten_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_once("sync segment", io::ErrorKind::Other);
@@ -95,7 +95,7 @@ fn hazard_02_what_a_failed_flush_has_left_is_written_again_before_it_counts() {
 }
 
 #[test]
-fn hazard_02_a_failed_flush_of_the_directory_counts_as_well() {
+fn hazard_02_failed_directory_flush_also_fails_the_log() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -107,7 +107,7 @@ fn hazard_02_a_failed_flush_of_the_directory_counts_as_well() {
 /// The name of the new segment is not durable, and the next flush of the directory may report success without writing
 /// it.
 #[test]
-fn hazard_02_a_segment_whose_name_may_be_lost_is_not_gone_on_in() {
+fn hazard_02_segment_whose_name_is_not_durable_is_discarded_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run_of_bytes(1, 1, 1, 6000))).unwrap();
@@ -125,7 +125,7 @@ fn hazard_02_a_segment_whose_name_may_be_lost_is_not_gone_on_in() {
 
 /// Otherwise a crash could leave a file that has the name of one segment and the contents of another.
 #[test]
-fn hazard_02_an_old_segment_loses_its_name_durably_before_it_is_used_again() {
+fn hazard_02_segment_is_durably_renamed_before_it_is_recycled() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     (1..=6).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 6000))).unwrap());
@@ -138,7 +138,7 @@ fn hazard_02_an_old_segment_loses_its_name_durably_before_it_is_used_again() {
 }
 
 #[test]
-fn hazard_02_a_log_whose_name_may_be_lost_is_named_again() {
+fn hazard_02_first_segment_is_renamed_again_to_make_its_name_durable() {
     let (directory, files) = (directory(), Observed::default());
     let path = directory.path();
     files.fail_once("rename to segment", io::ErrorKind::Other);
@@ -172,7 +172,7 @@ fn hazard_03_readers_see_nothing_before_the_flush() {
 }
 
 #[test]
-fn hazard_04_a_segment_has_its_name_only_when_it_is_whole() {
+fn hazard_04_segment_is_renamed_into_place_only_after_it_is_synced() {
     let (directory, files) = (directory(), Observed::default());
     drop(open_in(&files, &directory.path().join("new")).unwrap());
     let calls = files.take_calls();
@@ -194,7 +194,7 @@ fn hazard_04_a_segment_has_its_name_only_when_it_is_whole() {
 }
 
 #[test]
-fn hazard_04_what_was_half_made_is_cleared_away() {
+fn hazard_04_temporary_files_are_removed_on_opening() {
     let directory = directory();
     killed_log(directory.path(), 3);
     for name in
@@ -216,7 +216,7 @@ fn hazard_04_a_crash_before_the_first_frame_of_a_segment_leaves_a_log() {
 }
 
 #[test]
-fn hazard_05_frames_of_an_earlier_life_of_the_file_are_not_taken() {
+fn hazard_05_stale_frames_in_a_recycled_segment_are_ignored() {
     let directory = directory();
     let mut storage = open(directory.path());
     let mut tails_before_old_frames = 0;
@@ -239,7 +239,7 @@ fn hazard_05_frames_of_an_earlier_life_of_the_file_are_not_taken() {
 }
 
 #[test]
-fn hazard_05_a_reader_keeps_the_segment_it_reads() {
+fn hazard_05_segment_is_not_recycled_while_it_is_being_read() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=150 {
@@ -318,7 +318,7 @@ fn hazard_08_votes_at_the_very_end_of_a_segment_are_found_again() {
 }
 
 #[test]
-fn hazard_08_a_frame_that_did_not_fit_as_a_whole_is_written_again_in_its_place() {
+fn hazard_08_frame_is_rewritten_in_place_after_a_disk_full_error() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -362,7 +362,7 @@ fn hazard_08_a_write_that_is_repeated_with_more_frames_may_be_torn() {
 }
 
 #[test]
-fn hazard_08_a_confirmation_that_fills_half_of_a_segment_asks_for_the_next_one() {
+fn hazard_08_confirmation_that_half_fills_a_segment_preallocates_the_next() {
     for bytes in (5800..6000).step_by(16) {
         let directory = directory();
         let mut storage = open(directory.path());
@@ -374,7 +374,7 @@ fn hazard_08_a_confirmation_that_fills_half_of_a_segment_asks_for_the_next_one()
 }
 
 #[test]
-fn hazard_08_a_shortage_that_has_ended_unnoticed_is_not_reported() {
+fn hazard_08_stale_disk_full_error_is_not_reported() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);
@@ -388,7 +388,7 @@ fn hazard_08_a_shortage_that_has_ended_unnoticed_is_not_reported() {
 }
 
 #[test]
-fn hazard_08_a_segment_without_successor_says_early_that_there_is_no_room() {
+fn hazard_08_disk_full_is_reported_early_if_preallocation_fails() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);

@@ -11,7 +11,7 @@ use crate::format::{
 };
 
 #[test]
-fn hazard_07_damage_to_what_was_acknowledged_is_refused() {
+fn hazard_07_damage_to_acknowledged_entries_is_refused() {
     let directory = directory();
     killed_log(directory.path(), 5);
     let path = segment(directory.path(), 1);
@@ -42,7 +42,7 @@ fn hazard_07_zeros_are_damage_and_not_the_end() {
 }
 
 #[test]
-fn hazard_07_a_closed_log_knows_damage_to_its_last_frame() {
+fn hazard_07_damaged_last_frame_of_a_closed_log_is_detected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -55,7 +55,7 @@ fn hazard_07_a_closed_log_knows_damage_to_its_last_frame() {
 }
 
 #[test]
-fn hazard_07_a_last_write_without_its_head_is_not_taken_for_torn() {
+fn hazard_07_last_write_with_a_zeroed_header_is_damaged_not_torn() {
     let directory = directory();
     killed_log(directory.path(), 2);
     let path = segment(directory.path(), 1);
@@ -84,7 +84,7 @@ fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
 }
 
 #[test]
-fn hazard_07_missing_and_shortened_segments_are_missed() {
+fn hazard_07_missing_and_truncated_segments_are_detected() {
     let write = |directory: &Path| {
         let mut storage = open(directory);
         for index in 1..=120 {
@@ -185,7 +185,7 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
 }
 
 #[test]
-fn hazard_14_payloads_that_look_like_frames_are_not_taken_for_any() {
+fn hazard_14_payloads_that_look_like_frames_are_not_parsed_as_frames() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();

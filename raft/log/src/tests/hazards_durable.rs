@@ -51,7 +51,7 @@ fn hazard_09_a_commit_index_alone_is_written_with_what_comes_next() {
 }
 
 #[test]
-fn hazard_10_segments_go_after_the_snapshot_and_its_record_are_durable() {
+fn hazard_10_segments_are_removed_only_after_the_snapshot_is_durable() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     for index in 1..=100 {
@@ -73,7 +73,7 @@ fn hazard_10_segments_go_after_the_snapshot_and_its_record_are_durable() {
 }
 
 #[test]
-fn hazard_10_a_removal_that_a_crash_has_undone_does_no_harm() {
+fn hazard_10_segments_that_reappear_after_a_crash_are_removed_again() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=150 {
@@ -128,7 +128,7 @@ fn hazard_11_committed_entries_are_not_replaced() {
 }
 
 #[test]
-fn hazard_12_a_snapshot_counts_when_the_log_says_so() {
+fn hazard_12_snapshot_file_without_a_log_record_is_discarded() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();

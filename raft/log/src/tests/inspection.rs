@@ -56,7 +56,7 @@ fn a_lost_copy_of_the_records_shows_in_the_contents() {
 }
 
 #[test]
-fn the_parts_in_which_a_segment_is_checked_add_up_to_its_writes() {
+fn incremental_check_reads_as_many_bytes_as_a_full_check() {
     let directory = directory();
     drop(write_log(directory.path()));
     let log = try_open_log(&Observed::default(), directory.path()).unwrap();
@@ -114,7 +114,7 @@ fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
 }
 
 #[test]
-fn a_torn_tail_is_told_from_damage() {
+fn torn_tail_is_distinguished_from_damage() {
     let directory = directory();
     killed_log(directory.path(), 3);
     let path = segments_of(directory.path()).remove(0);

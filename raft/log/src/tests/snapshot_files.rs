@@ -16,7 +16,7 @@ fn data_of(snapshot: &Snapshot) -> bytes::Bytes {
 }
 
 #[test]
-fn many_pieces_come_back_whichever_way_they_came() {
+fn multi_chunk_snapshot_round_trips_when_saved_or_installed() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -38,7 +38,7 @@ fn many_pieces_come_back_whichever_way_they_came() {
 }
 
 #[test]
-fn nothing_and_whole_pieces_come_back_as_well() {
+fn empty_and_chunk_aligned_snapshots_round_trip() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -50,7 +50,7 @@ fn nothing_and_whole_pieces_come_back_as_well() {
 }
 
 #[test]
-fn a_snapshot_that_is_being_read_outlives_its_place() {
+fn open_snapshot_stays_readable_after_its_file_is_removed() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -68,7 +68,7 @@ fn a_snapshot_that_is_being_read_outlives_its_place() {
 
 /// The log must not wait for a slow state machine.
 #[test]
-fn the_leaders_snapshot_comes_in_while_an_own_one_is_being_written() {
+fn leaders_snapshot_is_installed_while_a_local_one_is_being_written() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -86,7 +86,7 @@ fn the_leaders_snapshot_comes_in_while_an_own_one_is_being_written() {
 }
 
 #[test]
-fn hazard_14_pieces_that_are_missing_or_in_another_order_are_refused() {
+fn hazard_14_missing_or_reordered_chunks_are_refused() {
     const PIECE: usize = (1 << 20) + 4;
     let directory = directory();
     let mut storage = open(directory.path());

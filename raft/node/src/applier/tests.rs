@@ -127,7 +127,7 @@ fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
 }
 
 #[test]
-fn jobs_that_nothing_stands_between_are_one_batch_that_ends_before_its_responses() {
+fn consecutive_apply_jobs_form_one_batch_that_ends_before_responses() {
     let counter = Extended::<Counter>::default();
     let batches = Arc::clone(&counter.batches);
     let (told, ended) = unbounded();
@@ -144,7 +144,7 @@ fn jobs_that_nothing_stands_between_are_one_batch_that_ends_before_its_responses
 }
 
 #[test]
-fn a_query_knows_what_was_handed_out_before_it_and_nothing_later() {
+fn query_sees_exactly_the_entries_dispatched_before_it() {
     let (before, mut to_before) = query();
     let (between, mut to_between) = query();
     let mut applier = applier();
@@ -155,7 +155,7 @@ fn a_query_knows_what_was_handed_out_before_it_and_nothing_later() {
 }
 
 #[test]
-fn i3_a_panic_leaves_nobody_waiting() {
+fn i3_panic_resolves_all_pending_tickets() {
     let (clients, tickets): (Vec<_>, Vec<_>) = (1..=3).map(|_| client()).unzip();
     let mut applier = applier();
     let awaited = (1..=3).zip(clients).collect();
@@ -170,7 +170,7 @@ fn i3_a_panic_leaves_nobody_waiting() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_understood_is_the_end() {
+fn undecodable_snapshot_stops_the_applier() {
     let mut applier = applier();
     let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: SnapshotData::default() };
     let reason = applier.run_all([restore]).err().unwrap();
@@ -190,7 +190,7 @@ impl Wake for Neighbour {
 }
 
 #[test]
-fn all_of_a_batch_are_told_before_the_first_one_is_woken() {
+fn all_tickets_of_a_batch_are_completed_before_any_is_woken() {
     let (first, mut to_first) = client();
     let (second, to_second) = client();
     let neighbour = Arc::new(Neighbour { ticket: Mutex::new(to_second), found: Mutex::default() });
@@ -203,7 +203,7 @@ fn all_of_a_batch_are_told_before_the_first_one_is_woken() {
 }
 
 #[test]
-fn a_committed_command_that_is_not_known_ends_the_state_machine_before_it_differs() {
+fn unknown_committed_command_stops_the_applier() {
     let (before, mut to_before) = client();
     let (newer, mut to_newer) = client();
     let mut applier = applier();

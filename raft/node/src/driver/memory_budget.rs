@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_nodes_share_the_budget_and_a_quiet_one_may_always_take_a_command() {
+    fn busy_nodes_share_the_budget_and_an_idle_one_always_has_room() {
         let budget = MemoryBudget::of(100);
         let (mut one, mut other, quiet) = (budget.share(), budget.share(), budget.share());
         one.settle(60);

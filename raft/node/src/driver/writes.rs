@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_need_not_be_durable_waits_only_for_what_must() {
+    fn ready_without_sync_waits_only_for_earlier_readys_that_need_one() {
         let mut writes = writes(&[(1, false), (2, true), (3, false), (4, true), (5, false)]);
         assert_eq!(writes.take_persisted(0), Some(1));
         assert_eq!(writes.take_persisted(1), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn readys_that_wait_for_the_same_write_are_kept_once() {
+    fn readys_that_wait_for_the_same_write_are_coalesced() {
         let mut writes = writes(&[(1, true)]);
         (2..100).for_each(|number| writes.write(ready(number, false)));
         assert_eq!(writes.len(), 2);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn one_report_may_be_of_several() {
+    fn one_persisted_report_can_cover_several_readys() {
         let mut writes = writes(&[(1, true), (2, true), (4, true)]);
         assert_eq!(writes.take_persisted(3), Some(2));
         assert_eq!(writes.len(), 1);

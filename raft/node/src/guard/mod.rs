@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_is_held_until_its_time_and_longer_if_it_is_renewed() {
+    fn guard_is_held_until_its_deadline_and_can_be_renewed() {
         let guard = guard_until(SECOND * 10);
         assert!(guard.is_held_at(SECOND * 9));
         assert!(guard.renew(SECOND * 12));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_was_found_to_be_over_does_not_come_back() {
+    fn expired_guard_cannot_be_renewed() {
         let guard = guard_until(SECOND);
         assert!(!guard.is_held_at(SECOND));
         assert!(!guard.renew(SECOND * 5));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_is_given_up_is_over_at_once() {
+    fn ended_guard_is_released_at_once_and_cannot_be_renewed() {
         let guard = guard_until(SECOND * 10);
         guard.end();
         assert!(!guard.is_held_at(SECOND));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_comes_late_shortens_nothing() {
+    fn late_renewal_does_not_shorten_the_guard() {
         let guard = guard_until(SECOND * 10);
         assert!(guard.renew(SECOND * 5));
         assert!(guard.is_held_at(SECOND * 9));

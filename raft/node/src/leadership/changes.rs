@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_reader_is_told_of_the_end_before_the_next_start() {
+    fn slow_subscriber_sees_the_end_of_a_leadership_before_the_next_start() {
         let (first, missed, latest) = (guard(1, SECOND), guard(5, SECOND * 3), guard(8, SECOND * 9));
         let mut held = None;
         assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn two_leaderships_with_the_same_token_are_told_apart() {
+    fn two_leaderships_with_the_same_token_are_reported_separately() {
         let (first, second) = (guard(1, SECOND), guard(1, SECOND * 5));
         let mut held = None;
         assert_eq!(told(&mut held, &first, Duration::ZERO), "started 0-1");

@@ -269,7 +269,7 @@ fn a_full_queue_still_takes_a_snapshot_that_the_transport_has_acknowledged() {
 }
 
 #[test]
-fn after_a_long_pause_the_leader_is_heard_before_it_is_given_up() {
+fn long_pause_does_not_make_a_follower_drop_its_leader() {
     let mut bench = Bench::new(3);
     bench.deliver(Bench::heartbeat());
     bench.iterate();
@@ -329,7 +329,7 @@ fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
 /// main loop and these threads waited for each other (a deadlock).
 /// <https://github.com/deventlab/d-engine/issues/413>
 #[test]
-fn j27_full_queue_of_messages_keeps_no_report_waiting() {
+fn j27_full_message_queue_does_not_block_internal_reports() {
     let mut bench = Bench::with_options(
         1,
         Config::new(NodeId(1), 1),
@@ -368,7 +368,7 @@ fn slow_iteration_is_an_event_if_there_is_a_leader() {
 }
 
 #[test]
-fn a_transport_that_panics_is_told_from_the_core() {
+fn transport_panic_is_attributed_to_the_transport() {
     struct Broken;
     impl Transport for Broken {
         fn send(&mut self, _messages: &mut Vec<Envelope>) {

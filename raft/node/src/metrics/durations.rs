@@ -62,7 +62,7 @@ mod tests {
     use crate::metrics::Histogram;
 
     #[test]
-    fn quantiles_of_two_moments_tell_what_happened_between_them() {
+    fn difference_of_two_histograms_gives_the_quantiles_of_the_interval() {
         let histogram = Histogram::of_durations();
         histogram.observe_durations(Duration::from_micros(3), 1_000);
         let before = histogram.durations();

@@ -107,7 +107,7 @@ impl Servers {
 }
 
 #[test]
-fn a_follower_quiesces_only_if_it_stands_where_its_leader_does() {
+fn follower_quiesces_only_if_its_term_and_log_match_the_leaders() {
     let mut servers = Servers::new();
     assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "the leader is awake");
     assert!(servers.leader_quiesces(1));
@@ -133,7 +133,7 @@ fn followers_wake_up_when_their_leader_does_or_stops() {
 }
 
 #[test]
-fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
+fn server_failure_and_recovery_wake_the_dependent_nodes() {
     let mut servers = Servers::quiesced();
     servers.cuts = vec![(1, 2), (1, 3)];
     servers.turns(9);
@@ -163,7 +163,7 @@ fn a_server_that_dies_wakes_those_who_rely_on_it_and_so_does_its_return() {
 }
 
 #[test]
-fn a_process_that_is_replaced_quickly_counts_as_dead() {
+fn quick_restart_of_a_server_is_treated_as_a_failure() {
     let mut servers = Servers::quiesced();
     servers.restart(1);
     servers.turn();
@@ -175,7 +175,7 @@ fn a_process_that_is_replaced_quickly_counts_as_dead() {
 }
 
 #[test]
-fn a_heartbeat_that_is_missing_wakes_those_who_may_have_missed_something() {
+fn missed_server_heartbeat_wakes_the_receivers_nodes() {
     let mut servers = Servers::quiesced();
     servers.cuts = vec![(1, 2)];
     servers.detector(1).wake_up(GROUP);
@@ -203,7 +203,7 @@ fn a_heartbeat_that_comes_late_or_twice_changes_nothing() {
 }
 
 #[test]
-fn whatever_a_heartbeat_says_it_is_taken_in() {
+fn server_heartbeat_with_extreme_numbers_is_handled() {
     let mut servers = Servers::quiesced();
     for (boot_id, number) in [(1, u64::MAX), (1, 0), (9, u64::MAX), (9, 0), (1, 1)] {
         servers.deliver(1, 2, &ServerHeartbeat { boot_id, number, ..ServerHeartbeat::default() });
@@ -212,7 +212,7 @@ fn whatever_a_heartbeat_says_it_is_taken_in() {
 }
 
 #[test]
-fn a_process_that_stood_still_wakes_all_its_nodes() {
+fn process_pause_wakes_all_its_nodes() {
     let mut servers = Servers::quiesced();
     servers.now += TIMEOUT;
     let now = servers.now;
@@ -249,7 +249,7 @@ fn a_node_that_knows_no_leader_wakes_everybody() {
 }
 
 #[test]
-fn a_leader_that_was_replaced_puts_nobody_to_quiesce() {
+fn quiesce_notice_from_a_deposed_leader_is_ignored() {
     let mut servers = Servers::new();
     let newer = QuiesceNotice { term: Term(4), ..NOTICE };
     assert!(servers.detector(3).may_leader_quiesce(newer, &[(NodeId(1), true), (NodeId(2), true)], None));
@@ -261,7 +261,7 @@ fn a_leader_that_was_replaced_puts_nobody_to_quiesce() {
 }
 
 #[test]
-fn what_is_too_much_for_one_heartbeat_is_said_with_the_next_ones() {
+fn notices_that_exceed_one_heartbeat_are_sent_with_the_next_ones() {
     let mut detector = FailureDetector::new(1, TIMEOUT, Duration::ZERO);
     let member = [(NodeId(2), false)];
     let groups = 1..=10_000;
@@ -287,7 +287,7 @@ fn what_is_too_much_for_one_heartbeat_is_said_with_the_next_ones() {
 
 /// Whichever server heartbeats are lost, no follower quiesces for long while its leader is awake.
 #[test]
-fn a_leader_that_is_awake_has_no_quiesced_followers_whatever_was_lost() {
+fn followers_of_an_awake_leader_wake_up_despite_lost_heartbeats() {
     for seed in 0..500 {
         let mut random = Pcg64::seed_from_u64(seed);
         let mut servers = Servers::new();

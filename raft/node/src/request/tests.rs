@@ -20,12 +20,12 @@ fn told(outcomes: Vec<Outcome<u64>>) -> Outcome<Vec<u64>> {
 }
 
 #[test]
-fn responses_stand_in_the_order_of_the_commands() {
+fn responses_are_in_command_order() {
     assert_eq!(told([5, 7, 9].map(Outcome::Applied).into()), Outcome::Applied(vec![5, 7, 9]));
 }
 
 #[test]
-fn only_what_had_no_effect_at_all_is_refused() {
+fn batch_is_refused_only_if_none_of_its_commands_took_effect() {
     assert_eq!(told(vec![refused(), refused()]), Outcome::refused(RefusalReason::Overwritten, None));
     assert_eq!(
         told(vec![Outcome::Applied(5), Outcome::Applied(7), refused()]),
@@ -36,7 +36,7 @@ fn only_what_had_no_effect_at_all_is_refused() {
 }
 
 #[test]
-fn requests_that_are_forgotten_are_told_too() {
+fn dropped_batch_is_refused_as_stopped() {
     let (completion, mut ticket) = many::<u64>(2);
     drop(completion);
     assert_eq!(ticket.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
@@ -57,7 +57,7 @@ fn each_part_takes_as_many_responses_as_it_has_requests() {
 }
 
 #[test]
-fn part_of_what_is_forgotten_may_have_been_applied() {
+fn dropped_batch_that_is_in_doubt_has_an_unknown_outcome() {
     let (mut rest, mut ticket) = many::<i32>(3);
     rest.mark_in_doubt();
     drop(rest.split_front(1).complete([Outcome::Applied(1)]));

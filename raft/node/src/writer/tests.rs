@@ -77,7 +77,7 @@ fn compact() -> WriteJob {
 }
 
 #[test]
-fn all_jobs_of_a_turn_are_made_durable_at_once() {
+fn all_jobs_of_a_batch_share_one_sync() {
     let disk = Disk::new(|| Ok(()));
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), write(2, false), write(3, true)]).unwrap();
@@ -86,21 +86,21 @@ fn all_jobs_of_a_turn_are_made_durable_at_once() {
 }
 
 #[test]
-fn what_need_not_be_durable_costs_no_sync() {
+fn write_without_must_sync_is_not_synced() {
     let disk = Disk::new(|| Ok(()));
     let report = Writer::new(disk.clone()).run([write(1, false)]).unwrap();
     assert_eq!((disk.calls(), report.syncs), (vec!["stage"], 0));
 }
 
 #[test]
-fn what_need_not_be_durable_hides_no_earlier_write_that_must_be() {
+fn write_without_must_sync_does_not_cancel_an_earlier_sync() {
     let disk = Disk::new(|| Ok(()));
     let report = Writer::new(disk.clone()).run([write(1, true), write(2, false)]).unwrap();
     assert_eq!((disk.calls(), report.syncs), (vec!["stage", "stage", "sync"], 1));
 }
 
 #[test]
-fn the_log_is_cut_after_what_was_written_before_is_durable() {
+fn compaction_runs_after_earlier_writes_are_synced() {
     let disk = Disk::new(|| Ok(()));
     let report = Writer::new(disk.clone()).run([write(1, true), compact(), write(2, true)]).unwrap();
     assert_eq!(disk.calls(), ["stage", "sync", "compact", "stage", "sync"]);
@@ -125,7 +125,7 @@ fn a_storage_that_has_failed_is_never_touched_again() {
 }
 
 #[test]
-fn what_does_not_fit_waits_in_its_order_and_is_not_reported() {
+fn writes_to_a_full_disk_are_queued_in_order_and_not_acknowledged() {
     let disk = Disk::with_room_for(1);
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), write(2, true), write(3, true)]).unwrap();
@@ -146,7 +146,7 @@ fn what_does_not_fit_waits_in_its_order_and_is_not_reported() {
 
 /// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make room.
 #[test]
-fn a_snapshot_does_not_wait_for_what_does_not_fit() {
+fn compaction_does_not_wait_for_writes_blocked_by_a_full_disk() {
     let disk = Disk::with_room_for(0);
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), compact()]).unwrap();

@@ -152,7 +152,7 @@ fn told(events: &Events) -> Result<u64, StopReason> {
 }
 
 #[test]
-fn all_nodes_that_wait_stage_before_the_first_of_them_syncs() {
+fn all_waiting_nodes_stage_before_any_of_them_syncs() {
     let bench = Bench::new();
     let (_slow, go_on) = bench.add_slow("slow");
     let nodes = ["a", "b", "c"].map(|name| bench.add(bench.disk(name)));
@@ -190,7 +190,7 @@ fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
 }
 
 #[test]
-fn what_waits_is_written_before_the_end_and_then_the_storage_is_dropped() {
+fn close_flushes_queued_writes_and_then_drops_the_storage() {
     let bench = Bench::new();
     let (_slow, go_on) = bench.add_slow("slow");
     let (node, _control) = bench.add(bench.disk("a"));
@@ -220,7 +220,7 @@ fn a_node_with_much_to_write_takes_turns_with_the_others() {
 }
 
 #[test]
-fn nobody_else_waits_while_a_snapshot_is_copied() {
+fn copying_a_snapshot_does_not_block_other_nodes() {
     let bench = Bench::new();
     let ((begun, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
     let mut disk = bench.disk("lagging");

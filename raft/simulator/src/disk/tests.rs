@@ -37,7 +37,7 @@ fn names(disk: &SimulatedFileSystem) -> Vec<String> {
 }
 
 #[test]
-fn what_was_synced_survives_every_crash() {
+fn synced_data_survives_every_crash() {
     for seed in 0..50 {
         let disk = disk(seed);
         drop(durable(&disk, b"synced"));
@@ -47,7 +47,7 @@ fn what_was_synced_survives_every_crash() {
 }
 
 #[test]
-fn unsynced_pages_and_size_survive_or_not_each_by_itself() {
+fn unsynced_pages_and_size_survive_a_crash_independently() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..400 {
         let disk = disk(seed);
@@ -79,7 +79,7 @@ fn page_is_torn_at_its_sectors_and_nowhere_else() {
 }
 
 #[test]
-fn what_is_lost_and_kept_can_be_said() {
+fn restart_with_chooses_whether_unsynced_data_survives() {
     for (unsynced, expected) in [(Unsynced::Lost, &b"old"[..]), (Unsynced::Kept, b"newer")] {
         let disk = disk(1);
         durable(&disk, b"old").write_at(b"newer", 0).unwrap();
@@ -101,7 +101,7 @@ fn name_is_lost_unless_its_directory_was_synced() {
 }
 
 #[test]
-fn directory_is_lost_with_all_in_it_unless_the_one_above_was_synced() {
+fn directory_is_lost_unless_its_parent_was_synced() {
     let disk = SimulatedFileSystem::new(1);
     disk.create_directories(Path::new("/a/b")).unwrap();
     drop(create(&disk, "/a/b/file"));
@@ -113,7 +113,7 @@ fn directory_is_lost_with_all_in_it_unless_the_one_above_was_synced() {
 }
 
 #[test]
-fn renaming_is_done_or_undone_and_never_half() {
+fn rename_is_atomic_across_a_crash() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..50 {
         let disk = disk(seed);
@@ -214,7 +214,7 @@ fn full_disk_takes_what_fits_and_is_free_again_after_a_removal() {
 }
 
 #[test]
-fn processes_find_what_was_written_and_a_crash_still_takes_it() {
+fn unsynced_data_survives_a_process_restart_but_not_a_power_failure() {
     let disk = disk(1);
     let file = durable(&disk, b"old");
     file.write_at(b"new", 0).unwrap();
@@ -231,7 +231,7 @@ fn processes_find_what_was_written_and_a_crash_still_takes_it() {
 }
 
 #[test]
-fn same_seed_and_calls_leave_the_same_disk_and_forks_go_their_own_ways() {
+fn crash_outcome_depends_on_the_seed_and_forks_are_independent() {
     let written = |seed| {
         let disk = disk(seed);
         let file = durable(&disk, &[1; 20 * PAGE_BYTES]);
@@ -308,7 +308,7 @@ fn cut_file_grows_again_with_zeros() {
 }
 
 #[test]
-fn crash_while_a_file_is_opened_or_locked_leaves_nobody_waiting() {
+fn crash_during_open_or_lock_leaves_no_lock_held() {
     let disk = disk(1);
     let next = || disk.statistics().operations() + 1;
     disk.fail_at(next(), Fault::Crash);
@@ -321,7 +321,7 @@ fn crash_while_a_file_is_opened_or_locked_leaves_nobody_waiting() {
 }
 
 #[test]
-fn a_process_without_descriptors_opens_nothing_and_uses_what_it_has_open() {
+fn descriptor_exhaustion_fails_open_but_not_files_that_are_open() {
     let files = SimulatedFileSystem::new(1);
     let path = Path::new("/file");
     let file = files.open(path, OpenMode::CreateNew).unwrap();

@@ -66,7 +66,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_clock_shows_what_its_rates_and_jumps_make_it_show() {
+    fn clock_follows_its_drift_rate_and_jumps() {
         let mut clock = Clock::new(100_000);
         assert_eq!(clock.shows(SECOND * 10), SECOND * 11);
         clock.set_rate(SECOND * 10, -1_000_000);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn when_the_time_has_come_the_clock_shows_it() {
+    fn until_counted_is_never_too_early_at_any_drift_rate() {
         for rate in [-999_999, -300_000, 1, 0, 7, 250_000] {
             let clock = Clock::new(rate);
             let until = clock.until_counted(Duration::from_millis(50)).unwrap();

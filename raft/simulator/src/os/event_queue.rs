@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_the_order_of_time_and_then_of_planning() {
+    fn events_are_ordered_by_time_and_then_by_insertion() {
         let mut queue = EventQueue::new();
         let events = [(3, "d"), (1, "a"), (2, "b"), (2, "cancelled"), (2, "c"), (4, "too late")];
         let ids = events.map(|(at, event)| queue.add(Duration::from_millis(at), event));

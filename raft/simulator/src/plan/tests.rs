@@ -3,7 +3,7 @@
 use super::{Plan, Profile};
 
 #[test]
-fn a_plan_survives_being_written_down() {
+fn plan_round_trips_through_json() {
     for profile in Profile::ALL {
         for seed in 1..=50 {
             let plan = profile.draw(seed, None);
@@ -14,20 +14,20 @@ fn a_plan_survives_being_written_down() {
 }
 
 #[test]
-fn a_plan_is_the_same_for_the_same_seed_and_another_for_another() {
+fn plan_is_determined_by_the_seed() {
     assert_eq!(Profile::Mixed.draw(7, None), Profile::Mixed.draw(7, None));
     assert_ne!(Profile::Mixed.draw(7, None), Profile::Mixed.draw(8, None));
 }
 
 #[test]
-fn whoever_says_how_many_vote_gets_as_many() {
+fn plan_has_the_requested_number_of_voters() {
     for voters in 1..=7 {
         assert_eq!(Profile::Membership.draw(1, Some(voters)).voters, voters);
     }
 }
 
 #[test]
-fn every_action_is_in_the_fault_phase_and_they_are_in_the_order_of_time() {
+fn actions_are_sorted_by_time_and_within_the_fault_phase() {
     for profile in Profile::ALL {
         for seed in 1..=50 {
             let plan = profile.draw(seed, None);
@@ -41,7 +41,7 @@ fn every_action_is_in_the_fault_phase_and_they_are_in_the_order_of_time() {
 }
 
 #[test]
-fn profiles_are_known_by_their_names_and_others_are_told_them() {
+fn profile_names_parse_and_an_unknown_one_lists_the_valid_names() {
     for profile in Profile::ALL {
         assert_eq!(profile.name().parse(), Ok(*profile));
     }

@@ -176,7 +176,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn every_plan_that_is_drawn_is_sound() {
+    fn every_generated_plan_is_valid() {
         for profile in Profile::ALL {
             for seed in 0..200 {
                 let plan = profile.draw(seed, None);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_with_its_name() {
+    fn invalid_setting_is_rejected_by_name() {
         type Spoil = fn(&mut Plan);
         let refusals: [(&str, Spoil); 17] = [
             ("disks.sync_min", |plan| plan.disks.sync_min = plan.disks.sync_max + SECOND),

@@ -41,7 +41,7 @@ fn is_crash_of(planned: &Planned, node: u64) -> bool {
 }
 
 #[test]
-fn exactly_the_two_actions_are_left_that_it_takes() {
+fn plan_shrinks_to_the_two_actions_that_cause_the_failure() {
     let plan = plan(400);
     let [one, other] = [&plan.actions[150].action, &plan.actions[302].action];
     assert_ne!(one, other);
@@ -54,7 +54,7 @@ fn exactly_the_two_actions_are_left_that_it_takes() {
 }
 
 #[test]
-fn what_does_not_matter_goes() {
+fn irrelevant_actions_and_settings_are_removed() {
     let shrunk = shrink_while(&plan(50), 10_000, |_| true).plan;
     assert_eq!(shrunk.actions, []);
     assert_eq!((shrunk.voters, shrunk.spares), (1, 0));
@@ -65,7 +65,7 @@ fn what_does_not_matter_goes() {
 }
 
 #[test]
-fn what_matters_stays_and_is_as_small_as_it_may_be() {
+fn relevant_actions_and_settings_are_kept_and_minimized() {
     let breaks = |plan: &Plan| {
         let crashes = plan.actions.iter().filter(|planned| is_crash_of(planned, 3)).count();
         crashes >= 3
@@ -113,7 +113,7 @@ fn the_fault_phase_ends_with_the_violation() {
 }
 
 #[test]
-fn another_promise_is_another_matter() {
+fn shrinking_rejects_a_plan_that_violates_a_different_guarantee() {
     let plan = plan(40);
     let shrunk = shrink(plan.clone(), broken("one", SECOND), 1000, |_| Some(broken("other", SECOND)));
     assert_eq!(shrunk.plan, plan);
@@ -121,7 +121,7 @@ fn another_promise_is_another_matter() {
 }
 
 #[test]
-fn a_greater_budget_never_leaves_more() {
+fn larger_budget_never_gives_a_larger_plan() {
     let breaks = |plan: &Plan| plan.actions.iter().filter(|planned| is_crash_of(planned, 2)).count() >= 4;
     let mut left = usize::MAX;
     for runs in 0..150 {

@@ -68,7 +68,7 @@ fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
 }
 
 #[test]
-fn each_flaw_breaks_its_rule() {
+fn each_buggy_storage_violates_its_expected_rule() {
     let mut missed = Vec::new();
     for (flaw, words) in buggy_storages::ALL {
         let found = broken_rules(*flaw);

@@ -56,7 +56,7 @@ fn crash_at_every_operation_leaves_what_was_acknowledged() {
 }
 
 #[test]
-fn crash_of_the_process_alone_leaves_what_is_not_synced_yet() {
+fn crash_of_the_process_alone_keeps_unsynced_data_and_recovery_syncs_it() {
     const TEST: &str = "crash_of_the_process_alone";
     for seed in seeds(2) {
         let actions = actions(seed);

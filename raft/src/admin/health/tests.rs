@@ -81,7 +81,7 @@ fn both_halves_of_a_joint_membership_need_a_majority() {
 }
 
 #[test]
-fn a_server_is_behind_by_what_the_same_table_shows() {
+fn server_lag_is_computed_from_the_reported_indexes() {
     let mut servers = cluster(4, 4);
     servers.truncate(2);
     servers[0].main.role = ReplicaRole::Leader;
@@ -160,7 +160,7 @@ fn after_the_promised_failures_a_majority_still_reaches_each_other() {
 }
 
 #[test]
-fn the_forecast_for_a_removal_counts_who_is_down_and_moves_replicas() {
+fn fault_tolerance_after_a_removal_counts_down_servers_and_moved_replicas() {
     let without =
         |servers: &[ServerStatus], server| Health::without(&status(servers), NodeId(server)).fault_tolerance;
     let mut servers = cluster(4, 4);

@@ -380,7 +380,7 @@ mod tests {
     use crate::{Server, task::block_on};
 
     #[test]
-    fn the_server_at_the_address_of_another_one_is_not_taken_for_it() {
+    fn server_with_an_unexpected_node_id_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::open(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
         let (node, address) = server.addresses().remove(0);

@@ -198,7 +198,7 @@ fn a_command_takes_effect_once_whatever_happens_to_connections_and_sessions() {
 }
 
 #[test]
-fn a_command_that_meets_another_cluster_tells_whether_its_own_may_have_applied_it() {
+fn wrong_cluster_error_says_whether_the_command_was_sent() {
     for (before, was_sent) in [(Event::Unreachable, false), (Event::AnswerLost, true)] {
         let (remote, session) = open(1_024);
         remote.events.lock().extend([before, Event::OtherCluster]);
@@ -207,7 +207,7 @@ fn a_command_that_meets_another_cluster_tells_whether_its_own_may_have_applied_i
 }
 
 #[test]
-fn commands_that_come_while_the_session_is_opened_share_it_and_go_in_one_request() {
+fn commands_queued_while_the_session_opens_are_sent_in_one_request() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
@@ -261,7 +261,7 @@ fn commands_beyond_the_window_are_sent_in_order_as_responses_arrive() {
 }
 
 #[test]
-fn dropped_commands_keep_their_places_in_the_window_and_those_beyond_it_are_never_sent() {
+fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
     let (remote, session) = open(2);
     remote.hold();
     drop([(); 10].map(|()| session.call("dropped".into())));
@@ -305,7 +305,7 @@ fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
 }
 
 #[test]
-fn a_command_in_doubt_gets_its_first_reply_if_its_caller_waits_again_after_a_refusal() {
+fn waiting_again_on_an_undecided_command_returns_its_original_reply() {
     let (remote, session) = open(2);
     remote.events.lock().extend([Event::AnswerLost, Event::DiskFull]);
     let mut kept = session.call("kept".into());
@@ -314,7 +314,7 @@ fn a_command_in_doubt_gets_its_first_reply_if_its_caller_waits_again_after_a_ref
 }
 
 #[test]
-fn a_timeout_says_that_nothing_was_done_only_if_the_command_is_not_sent_again() {
+fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
     let nothing_done = CallError::unreachable();
     for (event, error) in [(Event::Unreachable, nothing_done), (Event::RequestLost, CallError::TimedOut)] {
         let (remote, session) = open(2);
@@ -330,7 +330,7 @@ fn a_timeout_says_that_nothing_was_done_only_if_the_command_is_not_sent_again() 
 }
 
 #[test]
-fn only_a_pause_for_want_of_a_leader_ends_when_one_is_elected() {
+fn election_ends_only_a_backoff_that_waits_for_a_leader() {
     for (event, asked) in [(Event::NoLeader, 1), (Event::RequestLost, 1), (Event::Unreachable, 0)] {
         let (remote, session) = open(2);
         // No timer ends this pause.
@@ -356,7 +356,7 @@ fn a_session_is_closed_when_it_is_dropped_and_its_commands_have_ended() {
 }
 
 #[test]
-fn sessions_that_are_opened_at_the_same_index_of_different_logs_are_not_confused() {
+fn sessions_opened_at_the_same_index_of_different_logs_are_distinct() {
     let (remote, old) = open(2);
     let new = session(&remote, 2);
     *remote.replica.lock() = Replica::default();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_demoted_only_when_its_successor_votes_and_a_majority_of_the_rest_is_running() {
+    fn demotion_waits_for_the_successor_and_a_running_majority() {
         let desired = DesiredMembers { learners: nodes(&[1]), ..desired(&[2, 3], &[]) };
         assert_eq!(step(&desired, &[1, 2], &[3], &[1, 2, 3], &[]), Step::Wait);
         assert_eq!(step(&desired, &[1, 2], &[3], &[1, 2, 3], &[3]), change(&[2, 3], &[1]));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn without_waiting_only_a_voter_that_is_down_goes_before_its_successor_votes() {
+    fn without_waiting_removes_a_voter_early_only_if_it_is_down() {
         let membership = Membership { learners: nodes(&[4]), ..Membership::of_voters(nodes(&[1, 2, 3])) };
         for (running, expected) in [(&[2, 3, 4][..], change(&[2, 3], &[4])), (&[1, 2, 3, 4], Step::Wait)] {
             let observed = Observed { running: nodes(running).into_iter().collect(), ..Observed::default() };

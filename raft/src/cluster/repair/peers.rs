@@ -111,7 +111,7 @@ mod tests {
     use crate::Server;
 
     #[test]
-    fn a_server_is_lost_if_another_one_has_said_so() {
+    fn peer_counts_as_lost_once_it_is_reported_as_lost() {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::open(directory.path()).start(()).unwrap();
         let peers = RemotePeers::new(&server.cluster.pool, &server.cluster.context, []);

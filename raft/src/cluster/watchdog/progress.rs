@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_late_if_it_stands_still_or_falls_back_and_not_if_it_is_a_moment_behind() {
+    fn follower_is_late_if_stalled_or_too_slow_but_not_if_slightly_behind() {
         assert_eq!(late(|second| (second - 1) * 1_000), [0; 0]);
         assert_eq!(late(|_| 0), Vec::from_iter(6..60));
         assert_eq!(late(|second| second * 100), Vec::from_iter(6..60), "it makes progress, but too little");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_stands_still_only_while_there_is_work() {
+    fn stall_timer_runs_only_while_there_is_work() {
         let mut timer = StallTimer::default();
         let seen = [(0, None), (10, Some(1)), (14, Some(1)), (16, Some(1)), (17, Some(2)), (30, None)];
         let lasted =

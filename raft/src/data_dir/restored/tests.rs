@@ -19,7 +19,7 @@ fn change(id: EntryId) -> Entry {
 }
 
 #[test]
-fn the_only_replica_stays_the_only_one_and_the_successor_has_new_ids() {
+fn restored_cluster_has_a_single_replica_and_new_ids() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new");
     let cluster = example(3, "orders").1;

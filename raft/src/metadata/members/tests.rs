@@ -74,7 +74,7 @@ fn a_late_command_neither_undoes_nor_completes_a_later_change_of_the_role() {
 }
 
 #[test]
-fn an_emptied_server_takes_the_place_of_the_one_at_its_address_only_if_it_is_told_to() {
+fn emptied_server_replaces_the_member_at_its_address_only_on_request() {
     let mut table = table();
     assert_eq!(register(&mut table, "s3:1", 30, false), MemberReply::AddressTaken { by: 3 });
     for _ in 0..2 {

@@ -95,7 +95,7 @@ fn replicas_go_to_the_servers_that_have_the_fewest() {
 }
 
 #[test]
-fn a_replica_that_is_to_go_stays_until_the_group_has_settled_and_comes_back_as_another_node() {
+fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
     let (mut table, all) = (empty(), voters(1..=4));
     table.run(create("a", &[1, 2, 3]), &all);
     let replace = |old, new| GroupChange::Replace { group: GroupId(2), old, new };
@@ -196,7 +196,7 @@ fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
 }
 
 #[test]
-fn a_skip_counts_only_in_its_round_and_generation_and_not_in_a_restored_cluster() {
+fn skip_is_limited_to_its_round_generation_and_cluster() {
     let (mut table, all, group) = (empty(), voters(1..=4), GroupId(2));
     table.run(create("a", &[1, 2, 3]), &all);
     table.run(GroupChange::Replace { group, old: 3, new: 4 }, &all);
@@ -265,7 +265,7 @@ fn the_main_group_has_a_replica_on_every_server() {
 
 /// The computed fields are correct after any sequence of commands, and after restoring a snapshot.
 #[test]
-fn whatever_happens_no_server_has_two_replicas_of_a_group_and_no_node_lives_twice() {
+fn random_changes_never_duplicate_a_replica_or_reuse_a_node_id() {
     for seed in 0..100 {
         let (mut random, mut table) = (Pcg32::seed_from_u64(seed), PlacementTable::new(&voters(1..=3), 1));
         let (mut all, mut gone) = (servers(1..=3), BTreeSet::new());

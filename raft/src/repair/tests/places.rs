@@ -147,7 +147,7 @@ fn a_crash_while_changing_segments_and_a_bad_page_lose_nothing() {
 }
 
 #[test]
-fn a_page_that_cannot_be_read_is_not_overwritten_while_it_may_have_the_last_copy() {
+fn unreadable_page_that_may_hold_the_last_copy_is_not_overwritten() {
     let (image, files) = (Image::with_terms(1, false, &[1, 1], 1), Observed::default());
     files.make_unreadable(segments(&image).next().unwrap().0, 1);
     let own = Server::open_in(&files, &image);

@@ -95,7 +95,7 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 /// A newer version may know the command. If this node ignored it and continued, its state would differ from the state
 /// of the others.
 #[test]
-fn a_kind_of_command_that_is_not_known_is_refused_and_stops_a_node_if_it_is_committed() {
+fn unknown_command_kind_is_refused_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;
     for newer in ["\x2f", "\x35", "hello"] {
         assert!(machine.check()(&newer.into()).is_err(), "{newer:?}");

@@ -21,7 +21,7 @@ fn commands() -> [(&'static str, SessionCommand); 5] {
 }
 
 #[test]
-fn commands_of_this_version_mean_what_they_meant() {
+fn commands_of_this_version_match_the_golden_file() {
     files::expect_today(
         COMMANDS,
         &commands().map(|(name, command)| (name, stamp(command.encode(), TIMESTAMP).to_vec())),

@@ -75,7 +75,7 @@ fn huge_responses_are_discarded_but_their_commands_are_not_applied_again() {
 }
 
 #[test]
-fn the_least_recently_used_session_ends_first_and_its_command_is_not_applied_again() {
+fn lru_session_is_evicted_and_its_command_is_not_applied_again() {
     let mut replica = Replica::new(0);
     let calls: Vec<_> = (0..LIMITS.sessions).map(|_| call(replica.open(), 0, 0)).collect();
     assert!(calls.iter().rev().all(|command| replica.is_answered(command)));
@@ -88,7 +88,7 @@ fn the_least_recently_used_session_ends_first_and_its_command_is_not_applied_aga
 }
 
 #[test]
-fn a_client_that_acknowledges_nothing_cannot_exceed_the_limit_with_small_responses() {
+fn unacknowledged_small_responses_cannot_exceed_the_limit() {
     let mut replica = Replica::new(0);
     let session = replica.open();
     assert!((0..=512).all(|sequence| replica.is_answered(&call(session, sequence, 1))));

@@ -166,7 +166,7 @@ fn a_late_copy_of_an_acknowledged_command_is_refused_and_not_applied_again() {
 }
 
 #[test]
-fn a_session_ends_when_the_logs_time_has_passed_it_by_and_not_before() {
+fn session_expires_exactly_after_its_timeout_in_log_time() {
     let mut replica = Replica::default();
     let (quiet, busy) = (replica.at(1, 5_000).open(options()), replica.open(options()));
     assert_eq!(replica.apply(&apply(quiet, 1, 1, "quiet")), applied(1));
@@ -200,7 +200,7 @@ fn the_times_of_successive_leaders_add_up() {
 }
 
 #[test]
-fn a_client_that_acknowledges_nothing_is_refused_beyond_its_window_and_goes_on_later() {
+fn commands_beyond_the_window_are_refused_until_acknowledgement() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     for sequence in 1..=4 {
@@ -213,7 +213,7 @@ fn a_client_that_acknowledges_nothing_is_refused_beyond_its_window_and_goes_on_l
 }
 
 #[test]
-fn a_session_that_was_closed_takes_nothing_more() {
+fn closed_session_rejects_commands() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let close = SessionCommand::Close(session);
@@ -232,7 +232,7 @@ fn a_command_without_a_session_is_applied_each_time() {
 }
 
 #[test]
-fn a_snapshot_shows_the_moment_it_was_begun_though_sessions_go_on() {
+fn snapshot_is_not_affected_by_later_commands() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let one = apply(session, 1, 1, "one");
@@ -247,7 +247,7 @@ fn a_snapshot_shows_the_moment_it_was_begun_though_sessions_go_on() {
 }
 
 #[test]
-fn options_of_nothing_are_taken_for_one() {
+fn zero_window_and_maximum_timeout_still_allow_commands() {
     let mut replica = Replica::default();
     let least = SessionOptions { timeout: Duration::MAX, window: 0 };
     let session = replica.at(1, u64::MAX).open(least);

@@ -205,7 +205,7 @@ fn choose<T>(among: &mut [T], number: usize) -> Option<&mut T> {
 }
 
 #[test]
-fn each_command_takes_effect_once_at_most_and_copies_are_answered_as_the_first() {
+fn commands_apply_at_most_once_and_duplicates_get_the_first_response() {
     let tested = RefCell::new(Vec::new());
     let run = |steps: Vec<Step>| {
         let [steady, restarting] = [(); 2].map(|()| Replica::new(|count, _| response_to(count)));

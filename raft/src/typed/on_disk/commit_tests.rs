@@ -187,17 +187,17 @@ fn continues_from_each_commit<const BATCHES: bool>() {
 }
 
 #[test]
-fn a_restart_from_the_commit_of_any_command_leads_to_the_same_sessions_replies_and_tables() {
+fn restart_from_any_command_commit_gives_the_same_state_and_replies() {
     continues_from_each_commit::<false>();
 }
 
 #[test]
-fn a_restart_from_the_commit_of_any_batch_leads_to_the_same_sessions_replies_and_tables() {
+fn restart_from_any_batch_commit_gives_the_same_state_and_replies() {
     continues_from_each_commit::<true>();
 }
 
 #[test]
-fn a_command_that_comes_again_after_a_restart_gets_the_reply_of_its_rejected_commit() {
+fn retry_after_a_restart_gets_the_reply_of_the_rejected_commit() {
     let host = Host::new();
     let order = |command| apply(1, 1, command);
     let last = Arc::new(Mutex::new(Committed::default()));

@@ -123,7 +123,7 @@ fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), RestoreErro
 }
 
 #[test]
-fn a_state_comes_back_as_it_was_at_its_last_sync() {
+fn state_reopens_at_its_last_sync() {
     let host = Host::new();
     let (mut machine, applied) = open(&host, 1);
     assert_eq!(applied, 0);
@@ -138,7 +138,7 @@ fn a_state_comes_back_as_it_was_at_its_last_sync() {
 /// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is incomplete. The
 /// node still has the snapshot in its log, and restores it again.
 #[test]
-fn a_state_that_was_restored_in_part_is_begun_anew() {
+fn partly_restored_state_is_discarded() {
     let host = Host::new();
     let (mut machine, _) = open(&host, 1);
     save(&mut machine, "old");
@@ -156,7 +156,7 @@ fn a_state_that_was_restored_in_part_is_begun_anew() {
 }
 
 #[test]
-fn a_replica_that_comes_back_to_a_server_finds_nothing_of_the_one_before() {
+fn recreated_replica_starts_without_the_previous_replicas_state() {
     let host = Host::new();
     save(&mut open(&host, 1).0, "old");
     let (machine, applied) = open(&host, 2);
@@ -200,7 +200,7 @@ fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
 
 #[test]
 #[cfg(unix)]
-fn a_running_server_opens_a_state_again_that_has_found_no_descriptor() {
+fn running_server_retries_opening_a_state_after_descriptor_exhaustion() {
     const TOO_MANY_OPEN_FILES: i32 = 24;
     let directory = tempfile::tempdir().unwrap();
     let failures = AtomicU32::new(2);

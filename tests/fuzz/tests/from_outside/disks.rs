@@ -44,7 +44,7 @@ fn refused(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {
 
 /// Each part is valid alone, but they cannot belong to the same node.
 #[test]
-fn what_no_crash_leaves_behind_is_refused_with_the_reason() {
+fn inconsistent_storage_is_refused_with_the_reason() {
     let set = |term: u64, commit| {
         let hard_state =
             HardState { term: Term(term), vote: None, commit: LogIndex(commit), ..HardState::default() };

@@ -21,7 +21,7 @@ mod inputs;
 use inputs::Inputs;
 
 #[test]
-fn a_node_stays_sound_whatever_peers_send() {
+fn node_keeps_its_invariants_whatever_peers_send() {
     Inputs::like("step").try_all("peers", outside::step);
 }
 
@@ -31,7 +31,7 @@ fn a_node_does_not_panic_whatever_its_disk_answers() {
 }
 
 #[test]
-fn a_message_from_any_bytes_comes_out_as_it_went_in() {
+fn messages_decoded_from_arbitrary_bytes_round_trip() {
     Inputs::like("wire").try_all("bytes", |data, _| outside::wire(data));
 }
 

@@ -102,7 +102,7 @@ fn write_at_once(client: &Client<Registers>, numbers: RangeInclusive<u64>) -> Re
 }
 
 #[test]
-fn a_cluster_lives_though_false_peers_and_idle_clients_take_all_descriptors() {
+fn cluster_survives_descriptor_exhaustion_by_fake_peers_and_idle_clients() {
     let directory = tempfile::tempdir().unwrap();
     let program = limited(directory.path());
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();

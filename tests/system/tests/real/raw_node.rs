@@ -101,7 +101,7 @@ fn restart_with_applied_and_without_a_snapshot_keeps_the_membership() {
 
 /// The log still has entries that the snapshot contains. They must not be applied a second time.
 #[test]
-fn restart_with_an_empty_state_machine_restores_the_snapshot_and_skips_kept_entries() {
+fn restart_with_empty_state_restores_the_snapshot_and_skips_its_entries() {
     let directory = tempfile::tempdir().unwrap();
     let open = || Node::open(directory.path(), 1, first_voters(), LogIndex::ZERO);
     let mut node = open();

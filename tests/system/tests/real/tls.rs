@@ -66,7 +66,7 @@ fn nodes_with_certificates_of_one_authority_talk() {
 }
 
 #[test]
-fn a_node_of_another_authority_is_told_nothing() {
+fn node_with_a_certificate_from_another_authority_is_refused() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let called = Endpoint::new(2, ours.options(2));
     let caller = Endpoint::new(1, theirs.options(1));

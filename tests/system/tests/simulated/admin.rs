@@ -133,7 +133,7 @@ fn admin_says_at_once_why_no_server_can_help() {
 
 /// The last server may still believe that it leads the metadata, and then finds no majority for the lookup.
 #[test]
-fn admin_is_told_of_no_leader_right_after_the_majority_was_lost() {
+fn admin_reports_no_leader_right_after_the_majority_is_lost() {
     for (last, address) in ON_MACHINES.into_iter().enumerate() {
         simulate(|| {
             let servers = cluster_on_machines::<Words>(|builder| builder);

@@ -122,7 +122,7 @@ impl Replicated for Counted {
 }
 
 #[test]
-fn a_killed_server_is_freed_wherever_it_is_kept() {
+fn killed_server_is_freed_whether_its_process_or_the_test_holds_it() {
     for is_kept_by_the_test in [false, true] {
         simulate(|| {
             let (process, state) = (machine(1).start_process("server"), Counted::default());

@@ -193,7 +193,7 @@ fn write_beside_documents(server: &Server<Words>, address: &str, problem: &str) 
 }
 
 #[test]
-fn a_state_that_cannot_be_saved_is_a_condition_of_its_group_alone() {
+fn state_that_cannot_be_saved_affects_only_its_own_group() {
     simulate(|| {
         let [address] = addresses();
         let (server, group) = start_with_documents(&address);
@@ -212,7 +212,7 @@ fn a_state_that_cannot_be_saved_is_a_condition_of_its_group_alone() {
 }
 
 #[test]
-fn a_state_that_has_failed_is_a_condition_of_its_group_alone() {
+fn failed_state_affects_only_its_own_group() {
     simulate_with_panics(|| {
         let [address] = addresses();
         let (server, group) = start_with_documents(&address);

@@ -301,7 +301,7 @@ fn many_groups_are_created_at_once() {
 }
 
 #[test]
-fn a_group_that_nobody_uses_sleeps_until_it_is_called() {
+fn idle_group_quiesces_until_it_is_called() {
     simulate(|| {
         let servers = cluster(&addresses::<3>());
         let groups = start_group(&servers, "orders");

@@ -116,7 +116,7 @@ fn servers_whose_loggers_block_or_panic_elect_a_leader() {
 }
 
 #[test]
-fn a_blocked_logger_loses_lines_but_no_warning_and_is_told_how_many() {
+fn blocked_logger_drops_info_lines_keeps_warnings_and_reports_the_count() {
     simulate(|| {
         let (log, text) = (Log::default(), "x".repeat(100_000));
         let (logger, unblock) = blocked(&log);
@@ -134,7 +134,7 @@ fn a_blocked_logger_loses_lines_but_no_warning_and_is_told_how_many() {
 }
 
 #[test]
-fn a_slow_logger_has_all_lines_when_a_start_has_failed() {
+fn failed_start_flushes_all_lines_to_a_slow_logger() {
     simulate(|| {
         let (written, lines) = channel::unbounded();
         let write_slowly = move || {

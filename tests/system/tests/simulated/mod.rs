@@ -6,7 +6,7 @@
 //!   replies, in memory and in snapshots. See `huge_responses_are_discarded_but_their_commands_are_not_applied_again`
 //!   and `the_sizes_of_responses_never_decide_which_commands_are_applied`.
 //! - M2: One client opened so many sessions that other clients lost theirs. This can happen here, but no command is
-//!   applied twice. See `the_least_recently_used_session_ends_first_and_its_command_is_not_applied_again`.
+//!   applied twice. See `lru_session_is_evicted_and_its_command_is_not_applied_again`.
 //! - M3: Programs that connected for a single command left their sessions open, until these displaced the sessions of
 //!   other clients. See `a_dropped_client_closes_its_sessions_and_waits_a_second_at_most`.
 //! - M4: The standard error of a follower was a pipe that nobody read. When the leader failed, the follower blocked

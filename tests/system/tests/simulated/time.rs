@@ -95,7 +95,7 @@ fn a_value_expires_without_commands_even_after_the_leader_fails() {
 }
 
 #[test]
-fn a_group_that_sleeps_is_woken_when_a_value_expires() {
+fn quiesced_group_is_woken_when_a_value_expires() {
     simulate(|| {
         let servers = abrupt_cluster();
         let start = |server: &Server<_>| server.group("tokens").start(Tokens::default()).unwrap();

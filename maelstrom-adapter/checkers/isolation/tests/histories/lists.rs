@@ -24,7 +24,7 @@ fn read(key: char, seen: &[u32]) -> Step<char, u32, Vec<u32>> {
 }
 
 #[test]
-fn a_serial_history_shows_nothing() {
+fn serial_history_has_no_anomalies() {
     assert_found(&[], &[], &[]);
     let history = [
         vec![read('x', &[]), Write('x', 1), read('x', &[1]), Write('y', 1)],
@@ -46,14 +46,14 @@ fn a_cycle_of_writes_is_g0() {
 }
 
 #[test]
-fn a_read_of_what_was_aborted_is_g1a() {
+fn aborted_read_is_g1a() {
     let aborted = Transaction::aborted(9, ms(0), vec![Write('x', 1)]);
     let history = [&at_once([vec![read('x', &[1])]])[..], &[aborted]].concat();
     assert_found(&history, &["G1a"], &[Model::ReadCommitted]);
 }
 
 #[test]
-fn a_read_of_a_passing_state_is_g1b() {
+fn intermediate_read_is_g1b() {
     let both = vec![Write('x', 1), Write('x', 2)];
     let report = check(&at_once([both.clone(), vec![read('x', &[1])]]));
     assert_eq!(names(&report), ["G1b", "G-single"], "the reader saw one write of two");
@@ -80,7 +80,7 @@ fn read_skew_is_g_single() {
 }
 
 #[test]
-fn a_lost_update_is_found_though_nobody_reads_what_became_of_it() {
+fn lost_update_is_found_without_a_later_read() {
     let history = at_once([vec![read('x', &[]), Write('x', 1)], vec![read('x', &[]), Write('x', 2)]]);
     assert_found(&history, &["lost-update", "G2-item"], &[Model::CursorStability, Model::Rola]);
 }
@@ -123,14 +123,14 @@ fn write_skew_is_g2() {
 }
 
 #[test]
-fn a_stale_read_shows_by_the_clock_only() {
+fn stale_read_is_only_a_realtime_anomaly() {
     let history = [vec![Write('x', 1)], vec![read('x', &[])]];
     assert_found(&at_once(history.clone()), &[], &[]);
     assert_found(&in_turn(history), &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);
 }
 
 #[test]
-fn transactions_that_touch_in_time_may_take_effect_in_either_order() {
+fn transactions_that_share_an_instant_are_concurrent() {
     let transaction =
         |client, call, answer, steps| Transaction::committed(client, ms(call), ms(answer), steps);
     let writer = transaction(1, 1, 3, vec![Write('x', 1)]);
@@ -140,14 +140,14 @@ fn transactions_that_touch_in_time_may_take_effect_in_either_order() {
 }
 
 #[test]
-fn a_client_that_misses_its_own_write_shows_more() {
+fn missing_own_write_is_g_single_process() {
     let mut history = in_turn([vec![Write('x', 1)], vec![read('x', &[])]]);
     history.iter_mut().for_each(|transaction| transaction.client = 7);
     assert_found(&history, &["G-single-process"], &[Model::StrongSessionSnapshotIsolation]);
 }
 
 #[test]
-fn something_graver_by_the_clock_is_found_beside_what_the_data_show() {
+fn realtime_anomaly_is_reported_alongside_a_dependency_anomaly() {
     let write_skew = [vec![read('a', &[]), Write('b', 1)], vec![read('b', &[]), Write('a', 1)]];
     let from_the_future = [vec![read('x', &[1])], vec![Write('x', 1)]];
     let history = [at_once(write_skew), in_turn(from_the_future)].concat();
@@ -156,7 +156,7 @@ fn something_graver_by_the_clock_is_found_beside_what_the_data_show() {
 }
 
 #[test]
-fn a_transaction_fits_itself() {
+fn internal_inconsistency_is_found() {
     let cases = [
         (vec![read('x', &[1, 2]), Write('x', 3), read('x', &[1, 2])], "stale"),
         (vec![read('x', &[1, 2]), Write('x', 3), read('x', &[2, 1, 3])], "another beginning"),
@@ -181,7 +181,7 @@ fn a_read_does_not_see_what_the_transaction_writes_later() {
 }
 
 #[test]
-fn lists_hold_what_was_appended_once_and_in_one_order() {
+fn duplicates_garbage_reads_and_incompatible_orders_are_found() {
     let writers = [vec![Write('x', 1)], vec![Write('x', 2)]];
     let with = |reads: &[&[u32]]| {
         let readers = reads.iter().map(|seen| vec![read('x', seen)]);
@@ -194,7 +194,7 @@ fn lists_hold_what_was_appended_once_and_in_one_order() {
 }
 
 #[test]
-fn an_order_on_which_reads_disagree_proves_nothing_else() {
+fn incompatible_order_causes_no_further_anomalies() {
     let history = at_once([
         vec![Write('x', 1), Write('y', 1)],
         vec![Write('x', 2), Write('y', 2)],
@@ -205,7 +205,7 @@ fn an_order_on_which_reads_disagree_proves_nothing_else() {
 }
 
 #[test]
-fn an_unknown_outcome_may_be_either_but_not_both() {
+fn indeterminate_transaction_is_either_committed_or_aborted() {
     let unknown = || Transaction::unknown(9, ms(2), vec![Write('x', 1), Write('y', 1), read('z', &[])]);
     let with = |seen: Vec<Step<char, u32, Vec<u32>>>| [&in_turn([vec![], seen])[..], &[unknown()]].concat();
     assert_found(&with(vec![read('x', &[]), read('y', &[])]), &[], &[]);
@@ -218,7 +218,7 @@ fn an_unknown_outcome_may_be_either_but_not_both() {
 }
 
 #[test]
-fn a_value_that_is_written_twice_is_a_mistake_of_the_test() {
+fn history_with_a_duplicate_write_is_rejected() {
     let error =
         check_lists(&at_once([vec![Write('x', 1)], vec![read('x', &[1]), Write('x', 1)]])).unwrap_err();
     let text = "1 is written to 'x' more than once, so reads do not show who wrote it; \

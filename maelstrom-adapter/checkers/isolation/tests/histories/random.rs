@@ -22,7 +22,7 @@ const SMALL: Size = Size { clients: 3, transactions: 5, keys: 2, steps: 3 };
 const HISTORIES: u32 = 100;
 
 #[test]
-fn a_database_is_convicted_of_what_it_lets_through_and_of_no_more() {
+fn each_isolation_level_shows_only_the_anomalies_it_allows() {
     let cases = [
         (Isolation::Strict, Some(Model::StrictSerializable), None),
         (Isolation::Serial, Some(Model::Serializable), Some(Model::StrictSerializable)),
@@ -228,7 +228,7 @@ fn one_wrong_read_among_ten_thousand_transactions_is_found() {
 }
 
 #[test]
-fn whatever_a_database_answers_is_judged() {
+fn checker_agrees_with_brute_force_on_arbitrary_histories() {
     let mut random = Random(5);
     let mut allowed = 0;
     for number in 0..20_000 {

@@ -19,7 +19,7 @@ fn assert_found(history: &[OnRegisters], anomalies: &[&str], ruled_out: &[Model]
 }
 
 #[test]
-fn a_serial_history_shows_nothing() {
+fn serial_history_has_no_anomalies() {
     let history = [
         vec![Read('x', None), Write('x', 1), Read('x', Some(1)), Write('y', 1)],
         vec![Write('x', 2), Write('x', 3), Read('x', Some(3))],
@@ -77,7 +77,7 @@ fn lost_updates_and_skews_are_found() {
 }
 
 #[test]
-fn an_overwritten_value_is_stale_though_nobody_read_what_came_after_it() {
+fn stale_read_is_found_even_if_the_newer_value_is_never_read() {
     let with = |seen| {
         in_turn([vec![Write('x', 1)], vec![Write('x', 2)], vec![Write('x', 3)], vec![Read('x', seen)]])
     };
@@ -95,7 +95,7 @@ fn an_overwritten_value_is_stale_though_nobody_read_what_came_after_it() {
 }
 
 #[test]
-fn stale_reads_show_by_the_clock() {
+fn stale_read_is_a_realtime_anomaly() {
     let history =
         in_turn([vec![Write('x', 1)], vec![Read('x', Some(1)), Write('x', 2)], vec![Read('x', Some(1))]]);
     assert_found(&history, &["G-single-realtime"], &[Model::StrongSnapshotIsolation]);

@@ -58,7 +58,7 @@ fn a_pending_swap_needs_the_value_that_it_replaces() {
 }
 
 #[test]
-fn operations_that_touch_in_time_may_take_effect_in_either_order() {
+fn operations_that_share_an_instant_are_concurrent() {
     assert!(is_ok(&[answered(1, 3, Write(1)), answered(3, 4, Read(0))]));
     assert!(is_ok(&[answered(3, 3, Write(1)), answered(3, 3, Read(0)), answered(3, 3, Read(1))]));
 }
@@ -70,7 +70,7 @@ fn an_answer_before_its_call_counts_as_given_at_the_call() {
 }
 
 #[test]
-fn the_first_answer_that_cannot_be_explained_is_shown_with_what_came_before() {
+fn error_shows_the_first_nonlinearizable_response_with_its_context() {
     let mut history: Vec<_> = (0..50).map(|n| answered(2 * n, 2 * n + 1, Write(5))).collect();
     let stale = answered(120, 130, Read(5));
     history.extend([answered(125, 140, Write(7)), stale, answered(100, 110, Write(6))]);
@@ -93,7 +93,7 @@ fn a_history_may_begin_in_one_of_several_states() {
 }
 
 #[test]
-fn nothing_is_shown_that_was_not_known_at_the_unexplained_answer() {
+fn error_omits_events_after_the_nonlinearizable_response() {
     let history = [
         answered(5, 9, Write(2)),
         answered(6, 9, Read(2)),
@@ -105,7 +105,7 @@ fn nothing_is_shown_that_was_not_known_at_the_unexplained_answer() {
 }
 
 #[test]
-fn keys_are_told_apart() {
+fn by_key_splits_a_history_by_key() {
     let history = [answered(1, 2, Write(10)), answered(3, 4, Write(21)), answered(5, 6, Write(11))];
     let parity = |action: &Action| match action {
         Read(value) | Write(value) | Swap(_, value) => value % 2,

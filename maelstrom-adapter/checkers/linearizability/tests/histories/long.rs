@@ -69,14 +69,14 @@ fn one_wrong_answer_among_many_operations_is_found() {
 }
 
 #[test]
-fn an_operation_that_lasts_as_long_as_the_history_costs_no_more() {
+fn operation_that_spans_the_whole_history_is_handled() {
     let mut history = correct_history(10, 10_000, u64::MAX);
     history.push(Operation::answered(10, ms(0), Duration::MAX, Write(5000)));
     assert!(is_linearizable(&history));
 }
 
 #[test]
-fn some_hundred_pending_operations_are_no_obstacle() {
+fn histories_with_many_pending_operations_are_handled() {
     assert!(is_linearizable(&correct_history(5, 4_000, 100)));
     assert!(is_linearizable(&correct_history(3, 200, 10)));
 }

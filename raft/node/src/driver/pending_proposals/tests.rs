@@ -76,7 +76,7 @@ fn i4_another_entry_at_the_same_index_is_not_an_answer() {
 }
 
 #[test]
-fn an_entry_of_a_newer_term_ends_all_older_ones_behind_it() {
+fn entry_of_a_newer_term_fails_later_proposals_of_older_terms() {
     let mut pending_proposals = pending_proposals();
     let mut before = wait(&mut pending_proposals, 1, 1);
     let mut behind = wait(&mut pending_proposals, 1, 9);
@@ -91,7 +91,7 @@ fn an_entry_of_a_newer_term_ends_all_older_ones_behind_it() {
 }
 
 #[test]
-fn a_snapshot_tells_only_of_what_cannot_be_in_it() {
+fn snapshot_resolves_proposals_as_unknown_or_overwritten() {
     let mut pending_proposals = pending_proposals();
     let mut inside = wait(&mut pending_proposals, 1, 2);
     let mut at_the_end = wait(&mut pending_proposals, 2, 5);
@@ -107,7 +107,7 @@ fn a_snapshot_tells_only_of_what_cannot_be_in_it() {
 }
 
 #[test]
-fn who_comes_too_late_is_told_at_once() {
+fn waiter_for_an_already_applied_index_is_resolved_at_once() {
     let mut pending_proposals = pending_proposals();
     apply(&mut pending_proposals, 2, 5, "five");
     assert_eq!(wait(&mut pending_proposals, 2, 5).try_take(), Some(PASSED));
@@ -117,7 +117,7 @@ fn who_comes_too_late_is_told_at_once() {
 }
 
 #[test]
-fn a_lost_leader_is_waited_for_so_long_and_no_longer() {
+fn proposal_times_out_after_the_leader_is_lost() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 2);
     let nobody = Leadership { term: Term(1), role: StateRole::Follower, leader: None };
@@ -131,7 +131,7 @@ fn a_lost_leader_is_waited_for_so_long_and_no_longer() {
 }
 
 #[test]
-fn a_leader_that_makes_progress_is_waited_for_and_a_stuck_one_is_not() {
+fn proposal_timeout_restarts_when_the_commit_index_advances() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 3);
     let own = Leadership { term: Term(1), role: StateRole::Leader, leader: Some(NodeId(1)) };
@@ -145,7 +145,7 @@ fn a_leader_that_makes_progress_is_waited_for_and_a_stuck_one_is_not() {
 }
 
 #[test]
-fn what_became_of_a_forward_is_told_or_waited_for() {
+fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
     let mut pending_proposals = pending_proposals();
     let id = |sequence| ForwardId { origin: NodeId(2), sequence };
     let mut forward = |sequence| {
@@ -169,7 +169,7 @@ fn what_became_of_a_forward_is_told_or_waited_for() {
 }
 
 #[test]
-fn i3_a_waiter_that_is_forgotten_is_told_that_the_node_stopped() {
+fn i3_dropped_waiter_resolves_as_stopped() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 2);
     drop(pending_proposals);
@@ -177,7 +177,7 @@ fn i3_a_waiter_that_is_forgotten_is_told_that_the_node_stopped() {
 }
 
 #[test]
-fn entries_that_are_committed_in_part_leave_the_others_open() {
+fn partly_committed_batch_stays_pending() {
     let mut pending_proposals = pending_proposals();
     let (mut many, mut next) =
         (wait_for_many(&mut pending_proposals, 1, 2, 5), wait(&mut pending_proposals, 1, 7));
@@ -193,7 +193,7 @@ fn entries_that_are_committed_in_part_leave_the_others_open() {
 }
 
 #[test]
-fn of_entries_that_were_proposed_together_the_last_ones_can_be_overwritten() {
+fn batch_with_an_overwritten_tail_resolves_as_partly_applied() {
     let mut pending_proposals = pending_proposals();
     let partly = |applied| Some(Outcome::Unknown(UnknownReason::PartlyApplied { applied }));
     let mut in_one_run = wait_for_many(&mut pending_proposals, 1, 1, 3);
@@ -206,7 +206,7 @@ fn of_entries_that_were_proposed_together_the_last_ones_can_be_overwritten() {
 }
 
 #[test]
-fn i4_entries_of_two_leaderships_at_the_same_indexes_are_told_apart() {
+fn i4_proposals_of_two_terms_at_the_same_indexes_are_kept_separate() {
     let mut pending_proposals = pending_proposals();
     let mut deposed = wait_for_many(&mut pending_proposals, 1, 2, 8);
     // Another leader has committed only the first two. Then this node becomes the leader again, and proposes new
@@ -221,7 +221,7 @@ fn i4_entries_of_two_leaderships_at_the_same_indexes_are_told_apart() {
 }
 
 #[test]
-fn a_snapshot_decides_some_of_the_entries_that_a_client_waits_for() {
+fn batch_covered_wholly_or_partly_by_a_snapshot_resolves_as_unknown() {
     let mut pending_proposals = pending_proposals();
     let mut contained = wait_for_many(&mut pending_proposals, 1, 1, 5);
     let mut in_part = wait_for_many(&mut pending_proposals, 2, 5, 4);
@@ -233,7 +233,7 @@ fn a_snapshot_decides_some_of_the_entries_that_a_client_waits_for() {
 }
 
 #[test]
-fn commands_that_were_passed_on_together_are_told_together() {
+fn forwarded_batch_resolves_once_with_responses_in_request_order() {
     let mut pending_proposals = pending_proposals();
     let (mut waiter, mut ticket) = many(3);
     waiter.mark_in_doubt();

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_called_off_ends_at_its_next_piece() {
+    fn cancelled_snapshot_fails_at_its_next_write() {
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let own = Arc::clone(&is_cancelled);
         let write: WriteSnapshotFn = Box::new(move |output| {

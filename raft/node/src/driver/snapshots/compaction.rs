@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_due_after_so_many_bytes_and_one_at_a_time() {
+    fn snapshot_is_due_after_the_byte_threshold_and_one_at_a_time() {
         let mut compaction = compaction(100, LogIndex(5));
         compaction.on_dispatched(75);
         assert!(!compaction.take_due(LogIndex(9)));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_apply_the_same_make_their_snapshots_at_different_moments() {
+    fn snapshot_threshold_is_jittered_between_nodes() {
         let moments = |seed| {
             let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO);
             let mut is_due = |index: &u64| {
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_keeps_no_more_than_a_new_snapshot_is_worth() {
+    fn log_retained_for_followers_is_bounded_by_the_snapshot_size() {
         let mut compaction = with_cuts();
         compaction.on_dispatched(1500);
         let follower = [follower(80)];

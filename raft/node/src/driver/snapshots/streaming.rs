@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_streamed_can_be_read_again_and_again() {
+    fn streamed_snapshot_can_be_reopened_after_a_partial_read() {
         for count in [3, 1_000_000] {
             let data = streamed(numbers(count)).unwrap();
             assert_eq!(data.size(), 4 * u64::from(count));

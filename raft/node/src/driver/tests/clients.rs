@@ -4,7 +4,7 @@ use super::*;
 use crate::driver::memory_budget::MemoryBudget;
 
 #[test]
-fn a_deposed_leader_tells_what_surely_was_not_done() {
+fn deposed_leader_refuses_its_overwritten_command() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut lost = cluster.propose(1, "lost");
@@ -24,7 +24,7 @@ fn a_deposed_leader_tells_what_surely_was_not_done() {
 }
 
 #[test]
-fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
+fn leaders_share_a_memory_budget_without_starving_an_idle_one() {
     let budget = MemoryBudget::of(2_000);
     let [mut busy, mut quiet] = [(); 2].map(|()| Cluster::new(3, &options()));
     for cluster in [&mut busy, &mut quiet] {
@@ -45,7 +45,7 @@ fn leaders_on_one_server_share_a_limit_that_does_not_shut_out_a_quiet_one() {
 }
 
 #[test]
-fn commands_that_were_proposed_together_end_together() {
+fn batch_of_commands_is_applied_or_refused_as_a_whole() {
     let mut cluster = Cluster::new(3, &options());
     let propose = |cluster: &mut Cluster, commands: [&'static str; 2]| {
         let (waiter, ticket) = many::<usize>(commands.len());
@@ -85,7 +85,7 @@ fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
 /// I4: Each applied entry answered the client that had waited longest. After a change of leader, clients received
 /// responses to the commands of others.
 #[test]
-fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
+fn i4_each_client_gets_its_own_response_after_a_leader_change() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut lost = ["a", "b", "c"].map(|command| cluster.propose(1, command));
@@ -112,7 +112,7 @@ fn i4_each_client_is_told_of_its_own_command_after_a_change_of_leaders() {
 /// <https://github.com/databendlabs/openraft/commit/dd29c2e9>
 /// <https://github.com/databendlabs/openraft/commit/43dd8b6f>
 #[test]
-fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
+fn i3_isolated_deposed_leader_reports_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(1);
     let mut ticket = cluster.propose(1, "a");
@@ -124,7 +124,7 @@ fn i3_a_deposed_leader_that_stays_cut_off_does_not_know() {
 }
 
 #[test]
-fn i3_a_forward_that_nobody_answers_is_unknown() {
+fn i3_unanswered_forward_has_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(1);
     let mut ticket = cluster.propose(2, "a");
@@ -133,7 +133,7 @@ fn i3_a_forward_that_nobody_answers_is_unknown() {
 }
 
 #[test]
-fn i3_a_node_that_stops_tells_who_waits_for_what() {
+fn i3_stopping_node_resolves_pending_commands_and_queries() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let (mut appended, mut query) = (cluster.propose(1, "a"), cluster.query(1));
@@ -195,7 +195,7 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
 }
 
 #[test]
-fn a_command_that_a_newer_follower_passes_on_is_refused_and_those_beside_it_are_applied() {
+fn unknown_forwarded_command_is_refused_and_the_others_are_applied() {
     let mut cluster = Cluster::new(3, &options());
     let (mut before, mut newer, mut after) =
         (cluster.propose(2, "a"), cluster.propose(2, "newer"), cluster.propose(2, "b"));

@@ -119,7 +119,7 @@ impl Cluster {
 /// In another library, the log was compacted while a large snapshot was being sent. The follower then needed another
 /// snapshot, again and again.
 #[test]
-fn a_follower_goes_on_from_a_snapshot_that_was_on_its_way_for_long() {
+fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
     let made = cluster.node(1).context.counters.snapshots_made;
     // This is more than ten election timeouts.
@@ -150,7 +150,7 @@ fn a_snapshot_that_was_lost_is_sent_again_and_not_a_newer_one() {
 }
 
 #[test]
-fn a_follower_that_is_too_slow_does_not_fill_the_disk_and_is_sent_the_next_snapshot() {
+fn too_slow_follower_does_not_block_compaction_and_gets_a_new_snapshot() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(5000);
     let last = snapshot.last.index;
     cluster.write_while_a_snapshot_travels(100);

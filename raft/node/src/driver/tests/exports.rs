@@ -26,7 +26,7 @@ fn contents(ticket: &mut Ticket<Export>) -> Option<(EntryId, String, Vec<String>
 }
 
 #[test]
-fn a_copy_of_a_follower_contains_all_that_was_acknowledged() {
+fn export_from_a_follower_contains_all_acknowledged_commands() {
     let mut cluster = Cluster::new(3, &options());
     cluster.is_lost =
         |envelope| envelope.to == NodeId(2) && matches!(envelope.message, Message::AppendRequest { .. });
@@ -44,7 +44,7 @@ fn a_copy_of_a_follower_contains_all_that_was_acknowledged() {
 }
 
 #[test]
-fn a_copy_waits_for_a_leader_and_not_for_ever() {
+fn export_waits_for_a_leader_until_the_request_timeout() {
     let mut cluster = Cluster::new(3, &with_request_timeout(50));
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
@@ -61,7 +61,7 @@ fn a_copy_waits_for_a_leader_and_not_for_ever() {
 
 /// When a snapshot arrives from the leader, its membership is active before its state is restored.
 #[test]
-fn a_copy_has_the_membership_of_its_last_entry_while_a_snapshot_arrives() {
+fn export_membership_matches_its_last_entry_during_a_snapshot_install() {
     let mut cluster = Cluster::new(3, &short_log());
     let mut export = cluster.export(3);
     // Delay the leader's answer until the snapshot has arrived.

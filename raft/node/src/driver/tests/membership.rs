@@ -56,7 +56,7 @@ fn a_change_is_in_force_on_all_nodes_when_it_is_applied() {
 }
 
 #[test]
-fn a_change_is_told_when_the_state_machine_has_come_to_it_so_that_the_next_can_follow() {
+fn change_completes_only_once_applied_so_the_next_can_be_proposed() {
     let mut cluster = Cluster::new(1, &options());
     let learner = |node| ConfChange::single(ChangeStep::AddLearner(NodeId(node)));
     let mut first = cluster.change(1, &learner(2));
@@ -71,7 +71,7 @@ fn a_change_is_told_when_the_state_machine_has_come_to_it_so_that_the_next_can_f
 }
 
 #[test]
-fn a_change_that_is_not_settled_when_its_leader_loses_office_is_in_doubt() {
+fn pending_change_has_an_unknown_outcome_when_its_leader_steps_down() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::AddLearner(NodeId(4))));
     let mut outgoing = Outgoing::default();
@@ -154,7 +154,7 @@ fn a_snapshot_and_a_restart_keep_the_membership() {
 }
 
 #[test]
-fn a_leader_that_removes_itself_tells_that_it_is_done() {
+fn leader_that_removes_itself_reports_success() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(1))));
     cluster.settle();
@@ -164,7 +164,7 @@ fn a_leader_that_removes_itself_tells_that_it_is_done() {
 
 /// A removed node is shut down. If the other nodes forgot that it was removed, they would wait for its vote for ever.
 #[test]
-fn who_was_removed_is_not_needed_after_a_restart() {
+fn removed_voter_is_not_needed_for_a_quorum_after_a_restart() {
     let mut cluster = Cluster::new(2, &options());
     cluster.nodes.iter_mut().for_each(|node| node.driver.writes.defers_commit_writes = true);
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(2))));
@@ -177,7 +177,7 @@ fn who_was_removed_is_not_needed_after_a_restart() {
 }
 
 #[test]
-fn a_change_is_told_when_its_commit_is_durable() {
+fn change_completes_only_when_its_commit_index_is_durable() {
     let mut cluster = Cluster::new(2, &options());
     cluster.nodes.iter_mut().for_each(|node| node.driver.writes.defers_commit_writes = true);
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(2))));

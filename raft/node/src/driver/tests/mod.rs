@@ -264,7 +264,7 @@ fn refused<T>(reason: RefusalReason, leader: Option<u64>) -> Outcome<T> {
 }
 
 #[test]
-fn a_proposal_is_answered_once_it_is_applied_whoever_took_it() {
+fn proposal_at_leader_or_follower_is_answered_once_applied() {
     let mut cluster = Cluster::new(3, &options());
     let (mut at_leader, mut at_follower) = (cluster.propose(1, "a"), cluster.propose(2, "b"));
     assert_eq!(at_leader.try_take(), None);
@@ -307,7 +307,7 @@ fn without_a_leader_a_proposal_is_refused_and_a_query_waits() {
 }
 
 #[test]
-fn a_query_that_no_quorum_confirms_is_refused_in_the_end() {
+fn query_without_a_quorum_times_out() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut query = cluster.query(1);
@@ -329,7 +329,7 @@ fn queries_of_one_turn_share_one_read() {
 }
 
 #[test]
-fn a_query_waits_until_as_much_is_applied_as_its_leader_had_committed() {
+fn query_waits_until_the_read_index_is_applied() {
     let mut cluster = Cluster::new(3, &options());
     cluster.is_lost =
         |envelope| envelope.to == NodeId(2) && matches!(envelope.message, Message::AppendRequest { .. });
@@ -345,7 +345,7 @@ fn a_query_waits_until_as_much_is_applied_as_its_leader_had_committed() {
 }
 
 #[test]
-fn a_read_whose_message_is_lost_is_asked_again_though_the_leader_stays() {
+fn lost_read_index_request_is_retried_with_the_same_leader() {
     let mut cluster = Cluster::new(3, &options());
     cluster.is_lost = |envelope| matches!(envelope.message, Message::ReadIndex { .. });
     let mut query = cluster.query(2);
@@ -372,7 +372,7 @@ fn a_lost_read_is_asked_again_and_sees_what_the_next_leader_did() {
 }
 
 #[test]
-fn who_is_far_behind_is_sent_a_snapshot() {
+fn lagging_follower_is_sent_a_snapshot() {
     let options = Options { compact_after_bytes: 100, keep_entries: 2, ..options() };
     let mut cluster = Cluster::new(3, &options);
     cluster.cut_off.insert(3);
@@ -431,7 +431,7 @@ fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() 
 }
 
 #[test]
-fn messages_that_make_no_sense_are_counted_and_change_nothing() {
+fn invalid_messages_are_counted_and_ignored() {
     let mut cluster = Cluster::new(3, &options());
     let term = cluster.node(1).status().core.hard_state.term;
     let nonsense = [
@@ -476,7 +476,7 @@ fn messages_that_make_no_sense_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn too_many_that_wait_are_refused() {
+fn requests_beyond_max_pending_requests_are_refused() {
     let mut cluster = Cluster::new(1, &Options { max_pending_requests: 2, ..options() });
     let mut tickets: Vec<_> = ["a", "b", "c"].map(|command| cluster.propose(1, command)).into();
     let mut queries: Vec<_> = (0..3).map(|_| cluster.query(1)).collect();

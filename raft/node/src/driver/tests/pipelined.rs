@@ -204,7 +204,7 @@ impl Schedule {
 }
 
 #[test]
-fn whatever_takes_long_everybody_is_told_the_truth() {
+fn outcomes_are_correct_under_random_pipeline_delays() {
     let (mut applied, mut made, mut restored, mut grouped) = (0, 0, 0, 0);
     for seed in 0..40 {
         let run = std::panic::catch_unwind(|| {

@@ -26,7 +26,7 @@ fn answer(lines: &[&str]) -> Option<Outcome<Vec<String>>> {
 }
 
 #[test]
-fn a_local_query_is_answered_at_once_from_what_is_there() {
+fn local_query_is_answered_at_once_from_possibly_stale_state() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(3);
     cluster.propose(1, "a").on_done(drop);
@@ -42,7 +42,7 @@ fn a_local_query_is_answered_at_once_from_what_is_there() {
 }
 
 #[test]
-fn a_query_at_least_as_new_as_an_index_waits_for_that_and_no_leader() {
+fn at_least_query_waits_for_its_index_but_not_for_a_leader() {
     let mut cluster = Cluster::new(3, &options());
     cluster.is_lost =
         |envelope| envelope.to == NodeId(3) && matches!(envelope.message, Message::AppendRequest { .. });
@@ -94,7 +94,7 @@ fn a_lease_query_on_a_follower_is_answered_by_way_of_the_leader() {
 }
 
 #[test]
-fn where_leases_are_off_a_lease_query_asks_a_quorum() {
+fn lease_query_is_answered_when_leases_are_disabled() {
     let storage = MemStorage::with_voters([NodeId(1)]);
     let mut node = Member::new(Config::new(NodeId(1), 1), &storage, &options());
     node.driver.raw.campaign().unwrap();

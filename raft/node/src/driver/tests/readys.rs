@@ -114,7 +114,7 @@ fn vote_request(last: EntryId) -> Message {
 }
 
 #[test]
-fn what_promises_something_is_sent_after_it_is_written() {
+fn append_and_vote_responses_are_sent_only_after_the_sync() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
     assert!(node.handle_ready().is_empty());
@@ -162,7 +162,7 @@ fn an_acknowledgement_that_writes_nothing_waits_for_the_writes_before_it() {
 }
 
 #[test]
-fn what_is_committed_is_handed_out_when_it_is_durable_here() {
+fn committed_entries_are_applied_only_when_locally_durable() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 1));
     node.handle_ready();
@@ -174,7 +174,7 @@ fn what_is_committed_is_handed_out_when_it_is_durable_here() {
 }
 
 #[test]
-fn a_commit_index_alone_wakes_no_disk_and_is_written_with_what_comes_next() {
+fn commit_index_alone_is_deferred_to_the_next_write() {
     let mut node = Node::new();
     let hard_state = |node: &Node| node.recorder.inner.hard_state().commit;
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
@@ -233,7 +233,7 @@ fn a_state_machine_is_restored_when_the_snapshot_is_durable() {
 }
 
 #[test]
-fn what_was_handed_out_before_a_snapshot_came_is_applied_before_it_is_restored() {
+fn entries_dispatched_before_a_snapshot_are_applied_before_the_restore() {
     let mut node = Node::new();
     node.deliver(2, append(2, EntryId::ZERO, &["x", "y"], 2));
     node.handle_ready();
@@ -251,7 +251,7 @@ fn what_was_handed_out_before_a_snapshot_came_is_applied_before_it_is_restored()
 }
 
 #[test]
-fn who_waits_for_what_a_snapshot_contains_is_told() {
+fn proposal_covered_by_a_snapshot_has_an_unknown_outcome() {
     let mut node = Node::new();
     let (waiter, mut ticket) = one::<usize>();
     node.driver.proposals.pending.wait_for_entries(EntryId::new(1, 3), waiter, 0);
@@ -263,7 +263,7 @@ fn who_waits_for_what_a_snapshot_contains_is_told() {
 }
 
 #[test]
-fn a_snapshot_that_the_leader_has_overtaken_is_not_put_in_force() {
+fn local_snapshot_is_discarded_if_a_newer_one_arrives_from_the_leader() {
     let mut node = Node::new();
     node.driver.snapshots.compaction = Compaction::new(0, 1, LogIndex::ZERO, LogIndex::ZERO);
     node.deliver(2, append(2, EntryId::ZERO, &["x"], 1));

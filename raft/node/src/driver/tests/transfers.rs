@@ -44,7 +44,7 @@ fn a_transfer_that_fails_says_why() {
 }
 
 #[test]
-fn a_transfer_is_redirected_and_called_off() {
+fn new_transfer_request_cancels_the_pending_one() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.extend([2, 3]);
     let (mut first, mut second) = (cluster.transfer(1, 2), cluster.transfer(1, 3));
@@ -82,7 +82,7 @@ fn a_transfer_under_load_loses_no_command_that_was_acknowledged() {
 }
 
 #[test]
-fn a_leader_that_is_to_stop_hands_over_to_the_voter_with_most_of_its_log() {
+fn stopping_leader_transfers_to_the_most_up_to_date_voter() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(3);
     cluster.propose(1, "x").on_done(drop);
@@ -96,7 +96,7 @@ fn a_leader_that_is_to_stop_hands_over_to_the_voter_with_most_of_its_log() {
 }
 
 #[test]
-fn a_leader_finds_a_successor_in_every_tick_of_its_check_for_a_quorum() {
+fn stopping_leader_finds_a_successor_at_any_tick_of_check_quorum() {
     for ticks in 0..=20 {
         let mut cluster = Cluster::new(3, &options());
         cluster.tick(ticks);
@@ -109,7 +109,7 @@ fn a_leader_finds_a_successor_in_every_tick_of_its_check_for_a_quorum() {
 }
 
 #[test]
-fn a_leader_that_nobody_can_follow_stops_in_the_end() {
+fn isolated_leader_stops_after_stop_transfer_ticks() {
     let mut cluster = Cluster::new(3, &Options { stop_transfer_ticks: 5, ..options() });
     cluster.cut_off.insert(1);
     cluster.node(1).begin_stop();
@@ -120,7 +120,7 @@ fn a_leader_that_nobody_can_follow_stops_in_the_end() {
 }
 
 #[test]
-fn a_follower_that_is_to_stop_first_answers_its_clients() {
+fn stopping_follower_first_answers_its_clients() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.propose(2, "x");
     cluster.node(2).begin_stop();
@@ -131,7 +131,7 @@ fn a_follower_that_is_to_stop_first_answers_its_clients() {
 }
 
 #[test]
-fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
+fn stopping_leader_picks_another_successor_if_the_first_is_down() {
     let mut cluster = Cluster::new(5, &options());
     cluster.cut_off.insert(5);
     cluster.node(1).begin_stop();
@@ -144,7 +144,7 @@ fn a_leader_that_is_to_stop_chooses_another_successor_if_the_first_is_down() {
 }
 
 #[test]
-fn who_has_nothing_to_hand_over_stops_at_once() {
+fn node_stops_at_once_if_it_is_alone_or_transfer_on_stop_is_disabled() {
     let mut alone = Cluster::new(1, &options());
     assert!(!alone.node(1).may_stop());
     alone.node(1).begin_stop();

@@ -34,7 +34,7 @@ impl Bench {
 }
 
 #[test]
-fn a_commit_is_told_when_there_is_nothing_else_to_do() {
+fn commit_notice_is_sent_after_an_idle_delay() {
     let mut bench = Bench::leading();
     bench.commit();
     bench.run();
@@ -45,7 +45,7 @@ fn a_commit_is_told_when_there_is_nothing_else_to_do() {
 }
 
 #[test]
-fn a_follower_with_a_query_is_told_of_the_commit_at_once() {
+fn read_index_request_triggers_the_commit_notice_at_once() {
     let mut bench = Bench::leading();
     bench.commit();
     let (term, message) = (bench.status().core.hard_state.term, Message::ReadIndex { token: "a".into() });
@@ -56,7 +56,7 @@ fn a_follower_with_a_query_is_told_of_the_commit_at_once() {
 }
 
 #[test]
-fn an_append_tells_of_the_commit_before_it() {
+fn next_append_replaces_the_commit_notice() {
     let mut bench = Bench::leading();
     bench.commit();
     bench.propose(1);
@@ -66,7 +66,7 @@ fn an_append_tells_of_the_commit_before_it() {
 }
 
 #[test]
-fn who_stops_has_told_all_that_it_knew() {
+fn pending_commit_notices_are_sent_on_stop() {
     let mut bench = Bench::leading();
     bench.commit();
     bench.stop();

@@ -31,7 +31,7 @@ fn others(leader: usize) -> [usize; 2] {
 }
 
 #[test]
-fn a_group_with_nothing_to_do_quiesces_and_goes_on_quiesced() {
+fn idle_group_quiesces_and_stays_quiesced() {
     let (mut servers, leader) = quiesced(DEFAULT);
     let ticks = servers.ticks();
     servers.pass(1000);
@@ -43,7 +43,7 @@ fn a_group_with_nothing_to_do_quiesces_and_goes_on_quiesced() {
 }
 
 #[test]
-fn a_command_wakes_the_group_and_waits_for_nothing() {
+fn command_wakes_the_group_and_is_applied_without_delay() {
     let (mut servers, leader) = quiesced(DEFAULT);
     for (round, server) in [leader, others(leader)[0]].into_iter().enumerate() {
         let mut ticket = servers.propose(server, "a");
@@ -58,7 +58,7 @@ fn a_command_wakes_the_group_and_waits_for_nothing() {
 }
 
 #[test]
-fn a_question_that_the_state_machine_answers_at_once_wakes_nobody() {
+fn local_query_does_not_wake_the_group_but_a_linearizable_one_does() {
     let (mut servers, leader) = quiesced(DEFAULT);
     for server in 0..3 {
         let mut ticket = servers.query(server, Consistency::Local);
@@ -102,7 +102,7 @@ fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
 }
 
 #[test]
-fn a_follower_that_stands_while_it_catches_up_on_ticks_waits_a_whole_timeout_for_the_votes() {
+fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
     let open = || {
         let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
         let options = Options { tick: TICK, ..Options::default() };
@@ -139,7 +139,7 @@ fn a_leader_whose_followers_die_stops_leading() {
 }
 
 #[test]
-fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
+fn quickly_restarted_server_wakes_the_group_and_learns_the_leader() {
     for server in 0..3 {
         let (mut servers, _) = quiesced(DEFAULT);
         servers.start(server);
@@ -152,7 +152,7 @@ fn a_process_that_is_replaced_within_a_moment_finds_the_group_awake() {
 }
 
 #[test]
-fn a_follower_that_cannot_hear_the_leaders_server_gets_no_votes_while_the_leader_is_alive() {
+fn follower_cut_off_from_a_live_quiesced_leader_does_not_depose_it() {
     let (mut servers, leader) = quiesced(DEFAULT);
     let [deaf, hearing] = others(leader);
     servers.cuts = vec![(leader, deaf), (deaf, leader)];

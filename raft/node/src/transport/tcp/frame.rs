@@ -188,7 +188,7 @@ mod tests {
     };
 
     #[test]
-    fn frames_come_out_as_they_went_in() {
+    fn frames_round_trip() {
         let ping = encode(Kind::Ping, b"12345678");
         files::expect_today("frames-1", &[("ping", ping.clone())]);
         let (mut writing, reading) = direction(&TcpOptions::default());
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_has_come_in_part_is_awaited() {
+    fn partial_frame_is_not_parsed_until_it_is_complete() {
         let mut buffer = encode(Kind::Request, b"body");
         buffer.extend(encode(Kind::Ping, b""));
         for length in 0..HEADER_LENGTH + 4 {

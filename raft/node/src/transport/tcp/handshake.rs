@@ -135,7 +135,7 @@ mod tests {
     use crate::transport::tcp::state::incarnations::Incarnations;
 
     #[test]
-    fn whoever_refuses_a_node_that_lost_its_data_and_the_node_itself_are_told_the_way_out() {
+    fn incarnation_mismatch_gives_recovery_advice_on_both_sides() {
         let incarnations = Incarnations::open(None).unwrap();
         incarnations.check(NodeId(2), 7, true).unwrap();
         let refused = incarnations.check(NodeId(2), 9, true).unwrap_err();
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_survives_its_way_and_an_unknown_one_is_told_as_such() {
+    fn refusal_codes_round_trip_and_others_decode_as_unknown() {
         for reason in ConnectionRefusal::ALL {
             assert_eq!(ConnectionRefusal::of(reason.code()), *reason);
         }

@@ -236,13 +236,13 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_survives_its_way() {
+    fn hello_round_trips() {
         files::expect_today("hellos-1", &[("hello", hello().to_bytes().to_vec())]);
         assert_eq!(Hello::read(&mut &hello().to_bytes()[..]).unwrap(), hello());
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_table() {
+    fn hello_has_the_documented_byte_layout() {
         let bytes = hello().to_bytes();
         assert_eq!(bytes[..12], *b"quorate\n\0\x01\x03\0");
         assert_eq!(bytes[12..20], [1, 2, 3, 4, 5, 6, 7, 8]);
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_that_was_changed_is_none() {
+    fn corrupted_hello_is_refused() {
         for at in 0..LENGTH {
             let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;

@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_sound_and_what_cannot_run_is_refused() {
+    fn defaults_are_valid_and_invalid_options_are_rejected() {
         assert_eq!(TcpOptions::default().validate(), Ok(()));
         assert_eq!(TcpOptions::default().max_descriptors(), 225, "as its documentation says");
         let crowded = TcpOptions::default().fitted(Some(150));

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_ends_though_a_thread_does_not() {
+    fn wait_times_out_if_a_thread_does_not_exit() {
         let threads = threads();
         let (end, ended) = crossbeam_channel::bounded::<()>(0);
         threads.spawn("stubborn".to_owned(), move || assert!(ended.recv().is_err())).unwrap();

@@ -296,7 +296,7 @@ fn a_field_that_is_encoded_differently_here_is_known() {
 
 /// The work is counted in decoded bytes. If each field needed the whole command, they would exceed the budget.
 #[test]
-fn thousands_of_fields_that_are_encoded_differently_are_known_and_hide_no_unknown_one() {
+fn unknown_field_is_found_among_thousands_of_differently_encoded_ones() {
     let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": (0..100).collect::<Vec<u8>>() });
     let mut orders = vec![put; 1_000];
     let by_name = |orders: &[Value]| -> Value {
@@ -317,7 +317,7 @@ fn thousands_of_fields_that_are_encoded_differently_are_known_and_hide_no_unknow
 }
 
 #[test]
-fn only_a_new_command_is_refused_for_the_work_that_it_causes() {
+fn complexity_limit_applies_only_to_new_commands() {
     let put = json!({ "type": "Put", "name": 1 });
     let command = json!(["x".repeat(1 << 20), { "type": "Batch", "orders": vec![put; 40] }]);
     let bytes = encode(&command).unwrap();

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_flags_are_refused_with_what_to_do() {
+    fn invalid_flags_are_rejected_with_advice() {
         let names = Profile::ALL[0].name();
         for (flags, advice) in [
             ("--profile sunny", names),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_that_repeats_a_case_is_understood() {
+    fn replay_command_parses_to_the_same_case() {
         let Batch { cases, .. } = parse("--from 40").unwrap().batch();
         for seed in 40..50 {
             let case = cases.of_seed(seed);

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_that_exercises_nothing_is_told_once_enough_seeds_ran() {
+    fn missing_coverage_of_a_profile_is_reported_after_enough_seeds() {
         let mut summary = Summary::new();
         for seeds in 1..SEEDS_ENOUGH {
             summary.add(case(Profile::Bugs), &report(None));
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_of_action_that_is_mostly_skipped_is_told() {
+    fn mostly_skipped_action_kind_is_reported() {
         let actions =
             [("Rare", Some("no"), 99), ("Half", None, 50), ("Half", Some("no"), 50), ("Most", None, 49)];
         let told = mostly_skipped(
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_violation_of_a_promise_is_news() {
+    fn only_the_first_violation_of_each_guarantee_counts_as_new() {
         let broken = |guarantee| {
             let violation =
                 Violation { guarantee, message: String::new(), at: Duration::ZERO, group: 0, node: None };

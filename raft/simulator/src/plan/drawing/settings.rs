@@ -95,7 +95,7 @@ mod tests {
     use crate::plan::{NodeSettings, Profile};
 
     #[test]
-    fn every_setting_is_drawn_and_its_default_is_one_draw_among_others() {
+    fn every_setting_is_drawn_with_default_and_other_values() {
         let drawn: Vec<_> =
             (1..=100).map(|seed| to_value(Profile::Clients.draw(seed, None).nodes).unwrap()).collect();
         let Ok(Value::Object(defaults)) = to_value(NodeSettings::default()) else {

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_field_that_differs_is_named_and_not_a_set_in_another_order() {
+    fn comparison_names_the_differing_field_and_ignores_set_order() {
         let one = shop(&[("tea", 1), ("jam", 2)]);
         assert_eq!(compared(&one, &shop(&[("tea", 1), ("jam", 2)])), Ok(()));
         let changed = compared(&one, &shop(&[("tea", 1), ("jam", 3)]));

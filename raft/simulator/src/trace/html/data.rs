@@ -175,7 +175,7 @@ mod tests {
     use crate::trace::Fate;
 
     #[test]
-    fn a_page_has_the_latest_records_and_no_end_without_a_beginning() {
+    fn page_keeps_the_latest_records_and_drops_orphaned_message_ends() {
         let record = |what| Record { at: Duration::ZERO, group: 0, node: Some(NodeId(1)), what };
         let sent = |number| record(What::Sent { number, to: NodeId(2), text: String::new() });
         let arrived = |number| record(What::Ended { number, fate: Fate::Arrived });

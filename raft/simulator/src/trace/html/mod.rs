@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_is_in_its_place() {
+    fn page_inlines_all_parts_and_has_no_external_links() {
         let page = page_of(vec![What::Started], None);
         for (mark, part) in PARTS {
             assert!(!page.contains(mark) && page.contains(part), "{mark}");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_with_what_a_reader_asks_for() {
+    fn page_data_contains_the_seed_nodes_and_record_fields() {
         let sent = What::Sent { number: 5, to: NodeId(2), text: "n1@1 → n2 TimeoutNow".to_owned() };
         let ended = What::Ended { number: 5, fate: Fate::Lost };
         let data = data_in(&page_of(vec![sent, ended], None));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_can_end_the_script() {
+    fn text_is_escaped_so_it_cannot_close_the_script_tag() {
         let text = "</script><script>alert('\u{2028}')</script><!--".to_owned();
         let broken =
             Violation { guarantee: "p", message: text.clone(), at: Duration::ZERO, group: 0, node: None };

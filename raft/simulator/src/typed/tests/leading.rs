@@ -45,7 +45,7 @@ impl TypedWorkload for Leading {
 }
 
 #[test]
-fn one_node_at_a_time_is_told_that_it_leads() {
+fn at_most_one_node_acts_as_leader_at_a_time() {
     let right_clocks = |simulation: Simulation| {
         super::short(simulation, 10).faults(Faults { clocks: false, ..Faults::all() })
     };

@@ -113,7 +113,7 @@ fn broken(report: Report) -> Option<&'static str> {
 }
 
 #[test]
-fn servers_are_updated_from_an_earlier_program_and_its_mistakes_are_found() {
+fn rolling_update_passes_and_planted_update_bugs_are_found() {
     let report = update::<NO_BUG>();
     assert_eq!((&report.violation, report.counts.executed("Fault Install")), (&None, 3));
     assert_eq!(broken(update::<FORGETS_VERSION>()), Some("compatibility of programs"));
@@ -208,7 +208,7 @@ impl TypedWorkload for Storing {
 }
 
 #[test]
-fn a_state_on_disk_survives_a_restart_and_a_lost_disk_unless_it_forgets_something() {
+fn on_disk_state_survives_restart_and_disk_loss_and_a_planted_bug_is_found() {
     let mut plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 3).to_plan();
     (plan.nodes.compact_after_bytes, plan.nodes.keep_entries) = (500, 0);
     let (target, down) = (Target::Follower, Duration::from_millis(100));

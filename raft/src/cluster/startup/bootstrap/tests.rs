@@ -19,7 +19,7 @@ fn bootstrap(count: usize, number: usize) -> Bootstrap {
 }
 
 #[test]
-fn a_server_that_is_alone_founds_at_once() {
+fn single_server_bootstraps_at_once() {
     let mut alone = bootstrap(1, 0);
     let Step::Prepare(members) = alone.step() else { panic!() };
     alone.prepare(members.clone());
@@ -30,7 +30,7 @@ fn a_server_that_is_alone_founds_at_once() {
 /// All servers store the id of their cluster, so servers with different versions of the library must compute the same
 /// id.
 #[test]
-fn the_id_of_a_cluster_stays_as_it_is() {
+fn cluster_id_is_stable_across_versions_and_member_order() {
     let members = InitialMembers::new([member(1, 2), member(0, u64::MAX)]).unwrap();
     assert_eq!(
         members.cluster(),
@@ -41,7 +41,7 @@ fn the_id_of_a_cluster_stays_as_it_is() {
 }
 
 #[test]
-fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
+fn inconsistent_initial_members_get_errors_with_advice() {
     let mut one = bootstrap(3, 0);
     let proposed = |member, addresses| BootstrapState::Proposed { member, addresses, has_given_up: false };
     let told = |error: Result<(), ServerError>| error.unwrap_err().to_string();
@@ -60,7 +60,7 @@ fn initial_members_that_do_not_fit_together_are_told_what_to_do() {
 }
 
 #[test]
-fn an_initial_member_whose_directory_was_emptied_waits_until_the_others_know_whether_the_cluster_exists() {
+fn emptied_member_waits_until_peers_know_whether_the_cluster_exists() {
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut emptied = bootstrap(3, 0);
     let prepared_state = |has_given_up| BootstrapState::Prepared { members: earlier.clone(), has_given_up };
@@ -174,7 +174,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
 }
 
 #[test]
-fn whatever_dies_on_the_way_all_found_the_same_cluster() {
+fn all_servers_bootstrap_the_same_cluster_despite_crashes() {
     for seed in 0..500 {
         let servers = simulate(seed, 0.0);
         let first = servers[0].begun.as_ref();
@@ -184,7 +184,7 @@ fn whatever_dies_on_the_way_all_found_the_same_cluster() {
 }
 
 #[test]
-fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
+fn no_two_clusters_share_a_directory_even_if_directories_are_emptied() {
     let mut created_in_part = 0;
     for seed in 0..5_000 {
         let servers = simulate(seed, 0.02);
@@ -199,7 +199,7 @@ fn clusters_that_share_a_store_are_one_though_directories_are_emptied() {
 }
 
 #[test]
-fn servers_are_told_to_begin_again_only_if_none_of_them_can_create_the_cluster() {
+fn bootstrap_fails_only_if_no_server_can_create_the_cluster() {
     let members = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let prepared = |number| {
         Bootstrap::new(member(number, 10 + number as u64), addresses(3), Some(members.clone())).unwrap()

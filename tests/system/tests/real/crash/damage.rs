@@ -144,7 +144,7 @@ fn three_servers_with_different_damaged_entries_repair_each_other() {
 }
 
 #[test]
-fn two_damaged_servers_keep_what_the_third_has_never_had() {
+fn two_damaged_servers_recover_entries_that_the_third_never_had() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     cluster.write(11..=70);
@@ -255,7 +255,7 @@ fn a_server_that_has_lost_all_its_recent_writes_does_not_start() {
 }
 
 #[test]
-fn a_lost_page_before_a_torn_write_is_not_taken_for_a_part_of_it() {
+fn lost_page_before_a_torn_write_is_treated_as_damage() {
     let damage = |cluster: &Cluster, page, _: &[u8]| {
         cluster.fill(2, page..page + 1, 0);
         cluster.fill(2, page + 1..page + 2, b'x');
@@ -264,7 +264,7 @@ fn a_lost_page_before_a_torn_write_is_not_taken_for_a_part_of_it() {
 }
 
 #[test]
-fn running_servers_start_again_after_they_have_repaired_one_range_after_another() {
+fn servers_can_restart_after_repairing_several_ranges_online() {
     let mut cluster = Cluster::with(&["--scrub"]);
     cluster.write(11..=70);
     cluster.await_registers(&[1, 2, 3], 70);

@@ -71,7 +71,7 @@ fn page_shows_all_servers_also_when_one_is_down() {
 }
 
 #[test]
-fn a_follower_that_restarts_is_no_election_and_an_empty_log_is_small() {
+fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
     let builder = |address: &String| {
         let builder = server_in::<Words>(&data.path().join(address), address).cluster(&addresses);

@@ -21,7 +21,7 @@ fn wait_in_thread(mut read: Pending<u64>) -> Task<Result<u64, CallError>> {
 }
 
 #[test]
-fn a_change_is_told_at_once_on_every_server_and_to_clients() {
+fn watchers_on_all_servers_and_clients_are_notified_at_once() {
     simulate(|| {
         let addresses = addresses::<3>();
         let (servers, client) = (cluster(&addresses), client::<Words>(&addresses));

@@ -23,7 +23,7 @@ fn a_server_that_can_repair_its_data_keeps_its_id() {
 }
 
 #[test]
-fn a_server_whose_log_or_identity_is_damaged_takes_its_own_place() {
+fn server_with_a_damaged_log_or_identity_rejoins_with_a_new_id() {
     simulate(|| {
         let addresses = addresses::<3>();
         let mut servers = cluster(&addresses);

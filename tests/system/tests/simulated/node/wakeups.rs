@@ -61,7 +61,7 @@ fn in_each_way(test: impl Fn(Alone)) {
 /// the work was never done.
 /// <https://github.com/databendlabs/openraft/commit/c37ac891>
 #[test]
-fn j28_follower_carries_out_the_last_message_before_a_silence() {
+fn j28_follower_acts_on_a_message_without_waiting_for_the_next() {
     in_each_way(|follower| {
         let entries = Entries::try_from(vec![Entry::command(EntryId::new(1, 1), "x")]).unwrap();
         follower.receive(Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(1) });
@@ -72,7 +72,7 @@ fn j28_follower_carries_out_the_last_message_before_a_silence() {
 
 /// A leader tells its followers and clients of a commit, though no message follows the acknowledgement that led to it.
 #[test]
-fn j28_leader_carries_out_the_last_message_before_a_silence() {
+fn j28_leader_acts_on_a_message_without_waiting_for_the_next() {
     in_each_way(|leader| {
         leader.node.handle().campaign();
         leader.sends("pre_vote_request");

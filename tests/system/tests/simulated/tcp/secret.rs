@@ -18,7 +18,7 @@ fn expect_refusal(caller: TcpOptions, called: TcpOptions, reason: ConnectionRefu
 }
 
 #[test]
-fn nodes_with_different_secrets_tell_each_other_so() {
+fn nodes_with_different_secrets_refuse_each_other() {
     simulate(|| {
         let other = Secret::from_bytes("known to nobody else").unwrap();
         expect_refusal(secured(), with(&other), ConnectionRefusal::Secret);
@@ -26,7 +26,7 @@ fn nodes_with_different_secrets_tell_each_other_so() {
 }
 
 #[test]
-fn a_node_with_a_secret_and_one_without_tell_each_other_so() {
+fn nodes_with_and_without_a_secret_refuse_each_other() {
     simulate(|| {
         expect_refusal(secured(), defaults(), ConnectionRefusal::SecurityMode);
         expect_refusal(defaults(), secured(), ConnectionRefusal::SecurityMode);

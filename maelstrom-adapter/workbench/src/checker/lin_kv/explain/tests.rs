@@ -6,8 +6,10 @@ use linearizability::{Model as _, is_linearizable};
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::checker::lin_kv::model::{Action, Operation, Register};
-use crate::checker::lin_kv::values::{ValueId, Values};
+use crate::checker::lin_kv::{
+    model::{Action, Operation, Register},
+    values::{ValueId, Values},
+};
 
 /// Returns the smallest window of the operations that cannot be ordered. The key does not exist at the beginning.
 fn conflict(operations: &[Operation]) -> Option<super::Conflict> {
@@ -103,7 +105,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_conflict_is_made_of_what_clients_saw(mut history in prop::collection::vec(any_operation(), 0..8)) {
+    fn conflict_contains_only_operations_from_the_history(mut history in prop::collection::vec(any_operation(), 0..8)) {
         for (client, operation) in (0..).zip(&mut history) {
             operation.client = client;
         }

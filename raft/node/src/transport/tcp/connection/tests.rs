@@ -44,7 +44,7 @@ fn data_that_arrives_with_the_hello_is_read_after_the_handshake() {
 }
 
 #[test]
-fn what_a_full_socket_does_not_take_is_sent_once_and_in_order() {
+fn data_buffered_for_a_full_socket_is_sent_once_and_in_order() {
     let data: Vec<u8> = (0..=250).cycle().take(50_000).collect();
     for options in with_and_without_a_secret() {
         let ((one, mut other), mut expected) = (connections(&options), b"hello".to_vec());

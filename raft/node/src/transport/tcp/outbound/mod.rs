@@ -142,7 +142,7 @@ mod tests {
     };
 
     #[test]
-    fn an_address_that_arrives_after_the_refusal_of_its_node_does_not_undo_that() {
+    fn learned_address_does_not_restore_a_refused_peer() {
         let (mut options, identity) =
             (TcpOptions::default(), Identity { cluster: 7, node: NodeId(1), incarnation: 1 });
         options.overrides.incarnations_in_memory = true;

@@ -117,7 +117,7 @@ mod tests {
     };
 
     #[test]
-    fn what_is_sent_while_somebody_writes_is_left_to_the_poller() {
+    fn message_is_left_to_the_poller_while_the_writer_is_locked() {
         let options = TcpOptions::default();
         let peer =
             Peer::new(NodeId(2), String::new(), &options, &Conditions::new(discard()), Backoff::default());

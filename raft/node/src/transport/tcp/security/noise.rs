@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_comes_out_the_same_however_it_is_cut() {
+    fn encrypted_data_round_trips_for_any_chunk_size() {
         // The period is a prime number, so that no two pieces are equal.
         let plain: Vec<u8> = (0..=250).cycle().take(100_000).collect();
         for at_once in [1, 7, 100, MAX_PLAIN_BYTES, 1 << 20] {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_come_in_pieces_are_opened_when_they_are_whole() {
+    fn record_is_decrypted_only_when_it_is_complete() {
         let ((sealed, receiver), mut opened) = (records(&[b"one ", b"two "]), Vec::new());
         for (arrived, byte) in (1_usize..).zip(sealed) {
             receiver.open(&[byte], &mut opened).unwrap();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_that_was_changed_ends_the_connection_and_nothing_of_its_record_is_given() {
+    fn tampered_record_is_an_error_and_yields_no_plaintext() {
         for at in 0..3 * RECORD_BYTES {
             let ((mut sealed, receiver), mut opened) = (records(&[b"one ", b"two ", b"six "]), Vec::new());
             sealed[at] ^= 1;
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_were_left_out_repeated_or_moved_are_refused() {
+    fn dropped_replayed_or_reordered_records_are_refused() {
         for order in [&[1_usize][..], &[0, 0], &[1, 0]] {
             let (sealed, receiver) = records(&[b"one ", b"two "]);
             let moved: Vec<u8> =

@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_a_sound_secret_is_an_error_that_names_it() {
+    fn unreadable_or_too_short_secret_is_an_error_that_names_the_file() {
         let unreadable = Secret::from_file("/no/such/file").unwrap_err().to_string();
         assert!(unreadable.starts_with("cannot read the secret in /no/such/file: "), "{unreadable}");
         assert!(Secret::from_file("/").unwrap_err().to_string().contains("in /: "), "a directory");

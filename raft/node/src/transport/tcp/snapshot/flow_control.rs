@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_link_has_little_on_its_way_and_a_quick_or_a_long_one_much() {
+    fn window_grows_with_the_bandwidth_delay_product() {
         let (slow, delay) = (1_000_000, Duration::from_millis(1));
         let window = window_on(slow, delay);
         assert!(

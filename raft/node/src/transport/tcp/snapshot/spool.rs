@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_can_be_read_again_and_again_in_memory_or_from_a_file() {
+    fn spooled_snapshot_can_be_read_repeatedly_from_memory_or_a_file() {
         let folder = Folder::new("read");
         for spools in [Spools::open(None).unwrap(), folder.spools()] {
             let data = arrived(&spools);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_life_left_is_removed_and_nothing_else() {
+    fn only_stale_spool_files_are_removed_on_opening() {
         let folder = Folder::new("left");
         std::mem::forget(arrived(&folder.spools()));
         fs::write(folder.0.join("other"), "").unwrap();
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_the_disk_has_changed_is_no_snapshot() {
+    fn corrupted_spool_file_fails_to_read() {
         let folder = Folder::new("changed");
         let data = arrived(&folder.spools());
         let path = fs::read_dir(&folder.0).unwrap().next().unwrap().unwrap().path();
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_grows_with_what_has_come() {
+    fn memory_is_allocated_only_for_received_bytes() {
         let mut spool = Spools::open(None).unwrap().spool(1 << 40).unwrap();
         spool.push(&[0; 100]).unwrap();
         let Contents::Memory { data, .. } = spool.contents else {

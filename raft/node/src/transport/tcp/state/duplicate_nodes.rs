@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_restarted_again_and_again_runs_once() {
+    fn repeated_restarts_are_not_reported_as_duplicates() {
         let duplicates = DuplicateDetector::new(LONG);
         assert_eq!(told(&duplicates, &[1, 1, 2, 2, 3, 4, 5, 6, 6, 7]), [false; 10]);
     }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_known_by_the_store_it_was_first_met_with() {
+    fn peer_is_pinned_to_its_first_incarnation() {
         let incarnations = Incarnations::open(None).unwrap();
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
@@ -129,14 +129,14 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_no_peer_is_not_remembered() {
+    fn incarnation_of_a_non_peer_is_not_recorded() {
         let incarnations = Incarnations::open(None).unwrap();
         assert!(incarnations.check(NODE, 7, false).is_ok());
         assert!(incarnations.check(NODE, 8, false).is_ok());
     }
 
     #[test]
-    fn what_the_file_remembers_survives_a_restart() {
+    fn incarnations_survive_a_restart() {
         let directory = directory("restart");
         let file = Some(directory.join("incarnations"));
         let before = Incarnations::open(file.clone()).unwrap();
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_cannot_be_remembered_is_not_taken() {
+    fn peer_is_refused_if_its_incarnation_cannot_be_saved() {
         let directory = directory("lost");
         let incarnations = Incarnations::open(Some(directory.join("no/such/folder"))).unwrap();
         for _ in 0..2 {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_told_wherever_a_bit_flipped() {
+    fn any_bit_flip_or_truncation_of_the_file_is_detected() {
         let text = render(&BTreeMap::from([(NODE, 7), (NodeId(3), 8)]));
         assert!(parse(&text).is_some());
         for (at, bit) in (0..text.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {

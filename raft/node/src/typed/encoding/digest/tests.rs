@@ -99,7 +99,7 @@ fn a_sum_of_digests_does_not_depend_on_the_order() {
 }
 
 #[test]
-fn a_new_field_changes_the_layout_but_a_new_name_or_order_does_not_change_the_value() {
+fn new_field_changes_the_layout_but_renaming_or_reordering_keeps_the_value() {
     #[derive(Serialize)]
     struct Old {
         a: u8,

@@ -96,7 +96,7 @@ impl TypedWorkload for Timing {
 }
 
 #[test]
-fn the_logs_time_never_runs_ahead_whatever_fails_besides_clocks() {
+fn log_time_never_runs_ahead_without_clock_faults() {
     let settings = |simulation: Simulation| {
         simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(12 * SECOND).groups(0)
     };
@@ -137,7 +137,7 @@ fn a_change_of_leader_loses_no_more_than_the_time_without_one() {
 
 /// The new leader has not seen the quiet time itself, so it relies on the timestamps of the old one.
 #[test]
-fn the_time_in_which_all_nodes_are_down_does_not_count_and_the_time_before_it_does() {
+fn log_time_excludes_a_full_outage_but_includes_the_time_before_it() {
     let (down, election, refresh) = (13 * SECOND, 3 * SECOND, 5 * SECOND);
     check_loss(vec![(50, Fault::CrashAll.on(Target::Leader, down))], down / 2..down + election + refresh);
 }

@@ -37,7 +37,7 @@ fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
 }
 
 #[test]
-fn a_state_machine_that_differs_after_a_restart_is_found_made_small_and_repeated() {
+fn divergence_after_a_restart_is_found_shrunk_and_replayed() {
     let store = tempfile::tempdir().unwrap();
     let (summary, told) = run(workload::another_after_restart, 3, store.path());
     assert!(summary.violations() > 0);
@@ -77,7 +77,7 @@ fn repeat(folder: &Path) {
 }
 
 #[test]
-fn a_panic_is_found_like_any_broken_promise() {
+fn panic_is_reported_as_a_violation() {
     let store = tempfile::tempdir().unwrap();
     let (summary, told) = run(workload::panics, 3, store.path());
     let found = summary.violations();
@@ -100,7 +100,7 @@ fn a_workload_that_is_not_deterministic_is_found() {
 }
 
 #[test]
-fn a_file_that_holds_no_plan_is_refused_with_what_to_do() {
+fn invalid_plan_file_is_rejected_with_advice() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("plan.json");
     let refusal = |text: &str| {

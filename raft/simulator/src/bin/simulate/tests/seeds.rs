@@ -78,7 +78,7 @@ fn no_guarantee_is_violated() {
 }
 
 #[test]
-fn keeping_records_changes_nothing() {
+fn recording_a_trace_does_not_change_the_run() {
     let mut plan = Profile::Mixed.draw(7, None);
     plan.fault_phase = Duration::from_secs(4);
     plan.actions.retain(|planned| planned.at < plan.fault_phase);
