@@ -43,7 +43,7 @@ fn main() -> ExitCode {
 fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
     let (options, json) = (&options, options.json);
     if options.timeout.is_some() && !matches!(command, Command::Operation(_) | Command::Backup { .. }) {
-        return Err(Failure::Usage("this command waits for no operation: leave out --timeout".to_owned()));
+        return Err(Failure::Usage("--timeout is only for changes and backups: leave it out".to_owned()));
     }
     match command {
         Command::Status => status::servers(&options.admin()?, json),

@@ -5,7 +5,10 @@
 
 use std::time::Duration;
 
-use quorate::admin::{Admin, Health, ServerStatus};
+use quorate::{
+    NodeId,
+    admin::{Admin, ClusterStatus, Health, ServerStatus},
+};
 
 use crate::{
     failure::Failure,
@@ -68,17 +71,23 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
 fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<String>, Failure> {
     Ok(Some(match command {
         OperationCommand::Remove { server } => {
-            let status = admin.status()?;
-            let id =
-                status.addresses.iter().find(|(id, address)| *address == server || id.to_string() == *server);
-            let after = id
-                .map(|(id, _)| format!("\nAfterwards: {}.", Health::without(&status, *id)))
-                .unwrap_or_default();
+            let after = afterwards(&admin.status()?, server);
             format!("{server} will leave the cluster for good: it cannot come back with its data.{after}")
         }
-        OperationCommand::Replace { old, new, group: None } => format!(
-            "{new} will take the place of {old}. When it has all data, {old} will leave for good: it cannot come back with its data."
-        ),
+        OperationCommand::Replace { old, new, group: None } => {
+            let status = admin.status()?;
+            let is_voter = |id| {
+                status.servers.values().flat_map(|it| it.quorums.first()).any(|it| it.voters.contains(&id))
+            };
+            let what = if find(&status, new).is_some_and(is_voter) {
+                format!("{new} is a voter already, so this only removes {old}.{}\n", afterwards(&status, old))
+            } else {
+                format!("{new} will take the place of {old}. ")
+            };
+            format!(
+                "{what}When {new} has all data, {old} will leave for good: it cannot come back with its data."
+            )
+        }
         OperationCommand::Rebuild { server, from, group } => format!(
             "The state of the replica of the group {group} on {server} will be lost, and replaced by a copy from {from}."
         ),
@@ -95,4 +104,20 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
         }
         _ => return Ok(None),
     }))
+}
+
+/// Returns the id of the server with this id or address.
+fn find(status: &ClusterStatus, server: &str) -> Option<NodeId> {
+    status
+        .addresses
+        .iter()
+        .find(|(id, address)| *address == server || id.to_string() == server)
+        .map(|it| *it.0)
+}
+
+/// Returns a line with the health of the cluster without `server`.
+fn afterwards(status: &ClusterStatus, server: &str) -> String {
+    find(status, server)
+        .map(|id| format!("\nAfterwards: {}.", Health::without(status, id)))
+        .unwrap_or_default()
 }

@@ -40,7 +40,8 @@ pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> 
     }
     if !io::stdin().is_terminal() {
         return Err(Failure::Usage(format!(
-            "{consequences}\nThere is no terminal to ask for confirmation: add --yes to confirm"
+            "{}\nThere is no terminal to ask for confirmation: add --yes to confirm",
+            consequences.trim_start()
         )));
     }
     eprint!("{consequences}\n{question} [y/N] ");

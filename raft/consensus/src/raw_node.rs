@@ -610,7 +610,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     if let Err(error) = raft.log.take_applicable(max_bytes, &mut ready.committed_entries) {
         ready.committed_entries.clear();
         let Snapshot { last, membership, .. } = raft.log.restore_stored(error)?;
-        raft.put_in_force(membership, last.index);
+        raft.put_in_effect(membership, last.index);
     }
     if raft.log.has_restore() {
         ready.restore = raft.log.take_restore();

@@ -21,7 +21,9 @@ use crate::{
 const DIFFERENCES_MAX: usize = 20;
 
 /// What an operator must do about a difference.
-pub(super) const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run `quorate rebuild` for the others";
+pub(super) const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run \
+    `quorate rebuild` for the others. But if a directory was replaced by an older copy, rebuild nothing: one replica may have \
+    the only copy of some commands";
 
 /// The results of the comparisons in which this server has taken part.
 #[derive(Default)]

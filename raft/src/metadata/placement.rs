@@ -188,7 +188,7 @@ impl PlacementTable {
     pub(crate) fn removal_blocker(&self, server: NodeId) -> Option<String> {
         let count = self.loads.get(&server.0)?;
         let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
-        Some(format!("{count} groups still have replicas on {server}. {}", first.describe_move()))
+        Some(format!("{server} still has replicas ({count}). {}", first.describe_move()))
     }
 
     /// Applies a command. Returns the reply, and the group that has changed. `version_on` returns what a server has reported

@@ -283,10 +283,16 @@ impl StartingServer {
     }
 }
 
-/// Adds the address to the error if the server cannot listen there.
+/// Tells the error in the terms of a server's builder.
 pub(super) fn listen_error(address: &str, error: TcpError) -> ServerError {
     if let TcpError::Listen(source) = error {
         return ServerError::Listen { address: address.to_owned(), source };
+    }
+    if let TcpError::Unprotected(_) = error {
+        return ServerError::Config(format!(
+            "other machines can reach {address}, and could pose as servers: give all servers the same secret with \
+             `secret_file`, or use `tls`. If only your own programs can reach this network, call `insecure`"
+        ));
     }
     error.into()
 }

@@ -19,7 +19,9 @@ fn servers_join_and_are_replaced_and_removed() {
     let unasked = cluster.run(&["replace", "n1", &newcomers[1]]);
     assert_eq!(unasked.code, 2, "{unasked:?}");
     assert!(
-        unasked.errors.contains("n1 will leave for good") && unasked.errors.contains("add --yes"),
+        unasked.errors.contains("n1 will leave for good")
+            && unasked.errors.contains("add --yes")
+            && !unasked.errors.contains("already"),
         "{unasked:?}"
     );
 
@@ -36,6 +38,8 @@ fn servers_join_and_are_replaced_and_removed() {
             transfer.errors
         );
     }
+    let unasked = cluster.run(&["replace", "n2", "n3"]);
+    assert!(unasked.errors.contains("n3 is a voter already"), "{unasked:?}");
     let unasked = cluster.run(&["remove", "n3"]);
     assert!(unasked.errors.contains("Afterwards: The cluster can take no more failures."), "{unasked:?}");
     let removed = cluster.run(&["remove", &cluster.addresses[1], "--yes"]);

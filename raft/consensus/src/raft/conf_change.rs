@@ -104,7 +104,7 @@ impl Raft {
         match &result {
             Ok(membership) => {
                 debug!(self.logger, "a change of membership is committed -> put it in force"; "membership" => %membership);
-                self.put_in_force(membership.clone(), entry.id.index);
+                self.put_in_effect(membership.clone(), entry.id.index);
             }
             Err(ChangeError::NotBootstrapped) => error!(
                 self.logger,
@@ -137,7 +137,7 @@ impl Raft {
     }
 
     /// Begins to use the membership as of the entry at `index`. Everything that waits for a quorum is checked again.
-    pub(crate) fn put_in_force(&mut self, membership: Membership, index: LogIndex) {
+    pub(crate) fn put_in_effect(&mut self, membership: Membership, index: LogIndex) {
         self.membership = membership;
         self.adjust_progress();
         self.begin_settling(index);

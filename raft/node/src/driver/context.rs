@@ -98,7 +98,8 @@ impl Context {
         }
         let ticks = u32::try_from(ELECTION_TIMEOUTS * self.election_ticks).unwrap_or(u32::MAX);
         let message = if !raw.membership().contains(raw.id()) {
-            "this node is not a member of its cluster, and hears no leader: add it through another node, or stop it"
+            "this node hears no leader, and is not a member as far as it knows: if it is being added, check that a majority of \
+             the voters is running, and can reach it at its address"
         } else if self.counters.messages == 0 {
             "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
              that they have the right address of this one (if you use `TcpTransport` yourself, also that `attach` was \

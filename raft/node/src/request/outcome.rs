@@ -18,7 +18,7 @@ pub enum Outcome<T> {
     Unknown(UnknownReason),
 }
 
-/// Why a request was not accepted, and which node to ask instead.
+/// Why a request was refused, and which node to ask instead.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
     /// The reason.
@@ -29,7 +29,7 @@ pub struct Refusal {
 
 quorate_consensus::debug_as_display!(Refusal, RefusalReason);
 
-/// The reason why a request was not accepted.
+/// The reason why a request was refused.
 // Servers send the position of a variant, so the order must stay.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -268,7 +268,7 @@ impl std::error::Error for Refusal {}
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not accepted: {}", self.reason)?;
+        write!(f, "refused: {}", self.reason)?;
         match self.leader {
             Some(leader) => write!(f, " ({leader} leads)"),
             None => Ok(()),

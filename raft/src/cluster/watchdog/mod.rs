@@ -176,7 +176,8 @@ impl Check<'_> {
         };
         for (group, name) in missing {
             self.mark_unhealthy(group, own);
-            if cluster.slot(group).is_some() {
+            // A program cannot start its groups before the metadata are current.
+            if cluster.slot(group).is_some() || !cluster.context.metadata.has_synced() {
                 self.add(&name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
             } else {
                 let message = format!(
@@ -313,7 +314,7 @@ impl Check<'_> {
                 Kind::ReplicaStalled,
                 format!(
                     "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached} of the log: look for an endless \
-                     loop, a lock or a slow disk, and restart this server if it does not end",
+                     loop, a lock or a slow disk. A restart calls it again, so correct the cause first",
                     call.name()
                 ),
             ),

@@ -112,7 +112,8 @@ impl Placement {
             if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
         format!(
             "The replicas of {} are moving{from} to {}. Check that these servers are running, and that their programs start the \
-            group. Only if a majority of its replicas is lost for good, remove the group with `GroupAdmin::remove`",
+            group. If a majority of its replicas is lost for good, save the rest with `quorate recover`, or delete the group with \
+            `GroupAdmin::remove`",
             describe_group(&self.name),
             names(&self.members)
         )

@@ -68,6 +68,7 @@ fn invalid_member_lists_are_refused_with_advice() {
             (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
             (Server::open("/data").join("10.0.0.1:7000"), "`listen`"),
             (server().take_over(), "`join`"),
+            (Server::open("/data").listen("0.0.0.0:7000").advertise("127.0.0.1:7000"), "`secret_file`"),
         ] {
             assert_contains(&start_error(builder), advice);
         }

@@ -136,7 +136,7 @@ fn stop_gives_up_on_a_disk_that_hangs_while_the_server_stores_an_address() {
         let _moved =
             start_on_machine::<Words>(&servers[2].process.machine(), |it| it.listen("10.0.0.3:7001"));
         sleep(3 * SECOND);
-        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).ok().expect("the stop has ended");
+        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).expect("the stop has ended");
         assert!(matches!(end, Some(Err(StopReason::Hung(_)))), "{end:?}");
     });
 }
@@ -150,7 +150,7 @@ fn stop_gives_up_on_a_replica_that_hangs_while_it_starts() {
         let hold = Hold::new(CLONE);
         let _moving = servers[1].run(|server| server.admin().group("orders").replica("n3").move_to("n1"));
         wait_until("the replica starts", || hold.calls() > 0);
-        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).ok().expect("the stop has ended");
+        let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).expect("the stop has ended");
         assert!(matches!(end, Some(Err(StopReason::Hung(_)))), "{end:?}");
     });
 }

@@ -35,15 +35,15 @@ reasons! {
     /// Why a connection was refused or failed. The numbers are those in the answer to a hello.
     pub ConnectionRefusal {
         /// Nothing answers at the address.
-        ConnectFailed = 0 "unanswered",
+        ConnectFailed = 0 "connect_failed",
         /// The reason is not known to this release.
         Unknown = 1 "unknown",
         /// The connection broke during the handshake.
         Broken = 2 "broken",
         /// The other side did not introduce itself in time.
-        TimedOut = 3 "silent",
+        TimedOut = 3 "timed_out",
         /// The other side does not speak this protocol.
-        WrongProtocol = 4 "foreign",
+        WrongProtocol = 4 "wrong_protocol",
         /// The hello was damaged on the network.
         Damaged = 5 "damaged",
         /// The releases support no common version of the protocol.
@@ -63,7 +63,7 @@ reasons! {
         /// The nodes have different secrets.
         Secret = 13 "secret",
         /// The nodes use different protections. For example, only one of them uses a secret or TLS.
-        SecurityMode = 14 "protection",
+        SecurityMode = 14 "security_mode",
         /// The node was removed from the cluster, and the other side refuses it.
         Removed = 15 "removed",
         /// The other side does not belong to a cluster yet.

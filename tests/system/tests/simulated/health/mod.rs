@@ -194,3 +194,22 @@ fn l7_follower_that_cannot_send_to_its_leader_is_not_ready() {
         within(SECOND, "it is ready again", || has_failures(&[]).then_some(()));
     });
 }
+
+#[test]
+fn a_program_that_waits_for_a_majority_is_not_blamed_for_its_groups() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = cluster(&addresses);
+        let groups = servers.each_ref().map(|server| start_on(server, "orders"));
+        groups[0].call(add("a")).unwrap();
+        await_health(&admin(&addresses), Some(1), &[]);
+        drop((groups, servers));
+
+        let alone = server(&addresses[0]).start(Words::default()).unwrap();
+        sleep(10 * SECOND);
+        let kinds = readiness_failures(&alone);
+        assert!(kinds.contains(&ConditionKind::NoLeader), "{kinds:?}");
+        let conditions = alone.server_status().conditions;
+        assert!(conditions.iter().all(|it| it.kind != ConditionKind::GroupNotStarted), "{conditions:?}");
+    });
+}
