@@ -40,7 +40,10 @@ const BUILD_MAX: Duration = Duration::from_secs(3600);
 const SEEDS: [(&str, u64); 1] = [("simulation", 70)];
 
 const SYSTEM: &[&str] = &["-p", "system-tests", "--all-features", "--test", "system"];
-const SIMULATE: &[&str] = &["-p", "quorate-simulator", "--features", "command", "--bin", "simulate"];
+const SIMULATE: &[&str] =
+    &["--profile=simulation", "-p", "quorate-simulator", "--features=command", "--bin=simulate"];
+const DURABILITY: &[&str] =
+    &["--profile=simulation", "-p", "quorate-simulator", "--features=command", "--test=durability"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
 const CHECKS: [Check; 19] = [
@@ -59,7 +62,7 @@ const CHECKS: [Check; 19] = [
         target: &["-p", "quorate", "--all-features", "--test", "formats"],
         module: None,
     },
-    Check { name: "durability", target: &["-p", "quorate-simulator", "--test", "durability"], module: None },
+    Check { name: "durability", target: DURABILITY, module: None },
     Check { name: "from_outside", target: &["-p", "fuzz", "--test", "from_outside"], module: None },
     Check { name: "simulation", target: SIMULATE, module: Some("tests::seeds::") },
     Check { name: "log_time", target: SIMULATE, module: Some("tests::log_time::") },
@@ -102,7 +105,20 @@ pub(crate) enum CheckResult {
     },
 }
 
+impl CheckResult {
+    /// Returns the first test that has failed, with its case.
+    pub(crate) fn failed_test(&self) -> Option<&str> {
+        let Self::Failed { tests } = self else { return None };
+        tests.first()?.split(' ').next()
+    }
+}
+
 impl Check {
+    /// Returns whether it runs so many seeds that it takes minutes unless one fails.
+    pub(crate) fn is_sweep(&self) -> bool {
+        SEEDS.iter().any(|(name, _)| *name == self.name)
+    }
+
     /// Runs the check, or only one of its tests, or one case of that (`test@case`). `mutant` is the mutant to switch on.
     pub(crate) fn run(
         &self,
@@ -145,11 +161,6 @@ impl Check {
             .env("CARGO_TARGET_DIR", &copy.target)
             // Without debug information, a mutant builds in a third of the time.
             .env("CARGO_PROFILE_DEV_DEBUG", "0");
-        if self.target.contains(&"simulate") {
-            for package in ["quorate", "quorate-env", "quorate-log", "quorate-node", "quorate-simulator"] {
-                command.args(["--config", &format!("profile.dev.package.{package}.opt-level=1")]);
-            }
-        }
         let built = run_bounded(&mut command, BUILD_MAX, |_| false).map_err(Error::Cargo)?;
         let is_done = built.status.is_some_and(|status| status.success());
         let program = is_done.then(|| built.output.lines().find_map(Program::parse)).flatten();

@@ -97,13 +97,10 @@ impl<'a> Trials<'a> {
                 CheckResult::Passed => false,
                 CheckResult::NotBuilt { .. } => true,
                 CheckResult::Failed { .. } | CheckResult::Hung if self.budget.goes_on => false,
-                CheckResult::Failed { tests } => {
-                    // A test that crashes is not named in the output.
-                    let failed = tests.first().and_then(|test| test.split(' ').next()).or(test.as_deref());
+                CheckResult::Failed { .. } | CheckResult::Hung => {
+                    // A test that crashes or hangs is not named in the output.
+                    let failed = finding.result.failed_test().or(test.as_deref());
                     self.history.note(&mutant.name, check.name, failed).map(|()| true)?
-                }
-                CheckResult::Hung => {
-                    self.history.note(&mutant.name, check.name, test.as_deref()).map(|()| true)?
                 }
             };
             findings.push(finding);
@@ -134,8 +131,11 @@ impl<'a> Trials<'a> {
         });
         let test = self.history.of(&mutant.name).and_then(|(_, test)| test).filter(|_| !self.budget.goes_on);
         let single = checks.first().filter(|check| has_caught(check, mutant)).zip(test);
-        let single = single.map(|(check, test)| (*check, Some(test.to_owned())));
-        single.into_iter().chain(checks.iter().map(|check| (*check, None))).collect()
+        // Most changes of the library change what a seed does. Another seed of the same profile usually finds the mutant again.
+        let similar = single
+            .and_then(|(check, test)| Some((check, test.split_once('@').and(test.rsplit_once(':'))?.0)));
+        let tests = single.into_iter().chain(similar).map(|(check, test)| (*check, Some(test.to_owned())));
+        tests.chain(checks.iter().map(|check| (*check, None))).collect()
     }
 
     /// Runs a check, or one of its tests, with a mutant. Returns `None` if its program does not contain the mutant.
@@ -156,7 +156,14 @@ impl<'a> Trials<'a> {
             return Ok(None);
         }
         let mut program = switched.program.clone();
-        let limit = LIMIT_MARGIN + PATIENCE * self.run_unchanged(check, test)?;
+        // Of a sweep, only the seed that fails has to pass without the mutant.
+        let is_sweep = check.is_sweep()
+            && !test.is_some_and(|test| test.rsplit('@').next().is_some_and(|case| case.contains(':')));
+        let limit = if is_sweep {
+            LIMIT_UNCHANGED
+        } else {
+            LIMIT_MARGIN + PATIENCE * self.run_unchanged(check, test)?
+        };
         let changed = (!has_switch).then(|| self.copy.change(mutant)).transpose()?;
         if changed.is_some() {
             program = match check.build(self.copy)? {
@@ -170,6 +177,10 @@ impl<'a> Trials<'a> {
         }
         let (result, ended) =
             check.run(self.copy, &program, (Some(&mutant.name), test), self.budget, limit)?;
+        drop(changed);
+        if is_sweep && !matches!(result, CheckResult::Passed) {
+            self.run_unchanged(check, result.failed_test().or(test))?;
+        }
         Ok(Some(Finding { check: check.name, result, ran: ended.took }))
     }
 

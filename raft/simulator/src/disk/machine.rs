@@ -44,12 +44,6 @@ pub(super) struct Place {
     pub(super) name: OsString,
 }
 
-impl Place {
-    pub(super) fn path(&self) -> PathBuf {
-        self.directory.join(&self.name)
-    }
-}
-
 /// Normalizes a path. All paths begin at the root.
 pub(super) fn normal(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();

@@ -106,7 +106,7 @@ impl State {
         if let Some(snapshot) = &write.snapshot {
             self.log.clear();
             self.base = snapshot.last;
-            self.put_in_force(snapshot);
+            self.put_in_effect(snapshot);
         }
         if let Some(first) = write.entries.first() {
             self.log.retain(|entry| entry.id.index < first.id.index);
@@ -119,7 +119,7 @@ impl State {
         let index = LogIndex(snapshot.last.index.0.saturating_sub(keep)).max(self.base.index);
         self.base = self.id_at(index);
         self.log.retain(|entry| entry.id.index > index);
-        self.put_in_force(snapshot);
+        self.put_in_effect(snapshot);
     }
 
     /// Returns the same state with fewer of the entries that the snapshot contains. When the log copies a group to a
@@ -133,7 +133,7 @@ impl State {
         self
     }
 
-    fn put_in_force(&mut self, snapshot: &Snapshot) {
+    fn put_in_effect(&mut self, snapshot: &Snapshot) {
         self.membership = snapshot.membership.clone();
         self.snapshot = Some(snapshot.clone());
     }

@@ -47,7 +47,7 @@ pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl Fn
         }
         let command = || {
             let variables = format!("QUORATE_SEED={seed} QUORATE_OPERATION={operation}");
-            format!("{variables} cargo test -p quorate-simulator --test durability {test}")
+            format!("{variables} cargo test-durability {test}")
         };
         replay::or_print_replay(command, || check(operation));
     }

@@ -1,9 +1,10 @@
 //! Tests that there are no violations with seeds of each profile, and that the same seed always gives
-//! the same result. `QUORATE_CASE=clients:7` runs only that seed of that profile.
+//! the same result. `QUORATE_CASE=clients:7` runs only that seed of that profile, and `QUORATE_CASE=clients` only that profile.
 
 use std::{
     env,
     io::{self, Write as _},
+    ops::RangeInclusive,
     sync::{
         Mutex,
         atomic::{AtomicBool, Ordering},
@@ -22,7 +23,7 @@ use quorate_simulator::{Report, plan::Profile};
 
 use super::{number_of_seeds, replay};
 
-/// The number of seeds of each profile. A seed takes some seconds, because the library is not optimized in tests.
+/// The number of seeds of each profile. `.ci/run` runs many more with the command.
 const SEEDS: u64 = 1;
 
 /// With at least this number of seeds, the test also checks that each profile exercises what it is for.
@@ -57,13 +58,30 @@ fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBo
     }
 }
 
+/// Runs these seeds of one profile on all cores, until one has failed.
+fn attempt_seeds(profile: Profile, seeds: RangeInclusive<u64>, has_failed: &AtomicBool) {
+    let seeds = Mutex::new(seeds.take_while(|_| !has_failed.load(Ordering::Relaxed)));
+    let next = || seeds.lock().expect("it is only locked to take a seed").next();
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some(seed) = next() {
+                    attempt_one(Case { seed, profile, voters: None }, has_failed);
+                }
+            });
+        }
+    });
+}
+
 #[test]
 fn no_guarantee_is_violated() {
     let (summary, has_failed) = (Mutex::new(Summary::new()), AtomicBool::new(false));
     if let Ok(case) = env::var("QUORATE_CASE") {
-        let (profile, seed) = case.split_once(':').expect("QUORATE_CASE is `profile:seed`");
-        let case = Case { seed: seed.parse().unwrap(), profile: profile.parse().unwrap(), voters: None };
-        attempt_one(case, &has_failed);
+        let (profile, seed) =
+            case.split_once(':').map_or((&*case, None), |(profile, seed)| (profile, Some(seed)));
+        let all = 1..=number_of_seeds(SEEDS) * Profile::ALL.len() as u64;
+        let seeds = seed.map(|seed| seed.parse().unwrap()).map_or(all, |seed| seed..=seed);
+        attempt_seeds(profile.parse().unwrap(), seeds, &has_failed);
         return;
     }
     // Each simulation uses one core.
