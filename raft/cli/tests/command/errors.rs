@@ -16,7 +16,7 @@ fn errors_say_what_to_do() {
     let (secret, other) = (secret.to_str().unwrap(), other.to_str().unwrap());
     let nobody = &free_addresses(1)[0];
     let cases: [(&[&str], i32, &str); 13] = [
-        (&["status", "--timeout", "5s"], 2, "leave out --timeout"),
+        (&["status", "--timeout", "5s"], 2, "only for changes and backups"),
         (&["remove", "n1", "--json"], 2, "leave out --json"),
         (&["status"], 2, "name a server of the cluster with --server"),
         (&["status", "--server", "10.0.0.1"], 2, "write it as host:port"),

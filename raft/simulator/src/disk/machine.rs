@@ -14,6 +14,7 @@ use super::{
     Fault, Operation, Statistics, Unsynced,
     content::{Content, Losses},
     fault::{Rule, When},
+    moves::Move,
     names::{FileId, Names, Target},
     pages::PAGE_BYTES,
 };
@@ -24,7 +25,8 @@ pub(super) struct Machine {
     pub(super) random: Pcg64Mcg,
     pub(super) files: BTreeMap<FileId, Content>,
     pub(super) directories: BTreeMap<PathBuf, Names>,
-
+    /// The moves into other directories that are not durable yet, oldest first.
+    pub(super) moves: Vec<Move>,
     pub(super) locks: BTreeSet<PathBuf>,
     /// The number of open handles of each file. A file without a name exists as long as it is open.
     pub(super) handles: BTreeMap<FileId, u64>,
@@ -42,6 +44,12 @@ pub(super) struct Machine {
 pub(super) struct Place {
     pub(super) directory: PathBuf,
     pub(super) name: OsString,
+}
+
+impl Place {
+    pub(super) fn path(&self) -> PathBuf {
+        self.directory.join(&self.name)
+    }
 }
 
 /// Normalizes a path. All paths begin at the root.
@@ -67,7 +75,7 @@ impl Machine {
             random: Pcg64Mcg::seed_from_u64(seed),
             files: BTreeMap::new(),
             directories: BTreeMap::from([(PathBuf::new(), Names::default())]),
-
+            moves: Vec::new(),
             locks: BTreeSet::new(),
             handles: BTreeMap::new(),
             next_file: 0,
@@ -205,7 +213,7 @@ impl Machine {
         let random = &mut self.random;
         let undone = self.directories.values_mut().map(|names| names.crash(unsynced, random)).sum::<u64>();
         self.statistics.names_undone += undone;
-
+        self.recover_moves(unsynced);
         self.drop_lost_directories();
         let mut losses = Losses::default();
         for content in self.files.values_mut() {

@@ -74,7 +74,7 @@
 mod content;
 mod fault;
 mod machine;
-
+mod moves;
 mod names;
 mod operations;
 mod pages;

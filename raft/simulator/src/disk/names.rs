@@ -1,6 +1,9 @@
 //! One directory: the names that programs see, the names on the disk, and the changes between them.
 
-use std::{collections::BTreeMap, ffi::OsString};
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+};
 
 use rand::Rng;
 use rand_pcg::Pcg64Mcg;
@@ -67,6 +70,14 @@ impl Names {
     fn change(&mut self, change: Change) {
         change.apply(&mut self.cached);
         self.pending.push(change);
+    }
+
+    /// Removes a name from the disk, because what it refers to was moved into another directory.
+    pub(super) fn release(&mut self, name: &OsStr, target: Target) {
+        self.pending.retain(|change| change.target != target || change.added.as_deref() != Some(name));
+        if self.durable.get(name) == Some(&target) {
+            self.durable.remove(name);
+        }
     }
 
     pub(super) fn sync(&mut self) {

@@ -93,8 +93,7 @@ impl FileSystem for SimulatedFileSystem {
                 return Ok(());
             }
             if old.directory != new.directory || target == Target::Directory {
-                let message = "the simulated disk renames only files, and only within their directory";
-                return Err(io::Error::new(io::ErrorKind::Unsupported, message));
+                return machine.move_to(old, new, target);
             }
             if names.cached.get(&new.name) == Some(&Target::Directory) {
                 return Err(io::ErrorKind::IsADirectory.into());
@@ -116,7 +115,9 @@ impl FileSystem for SimulatedFileSystem {
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let fault = machine.begin(Operation::SyncDirectory, None)?;
-
+        if matches!(fault, None | Some(Fault::Short)) {
+            machine.sync_moves(&normal(path));
+        }
         let Machine { directories, random, .. } = &mut *machine;
         let names = directories.get_mut(&normal(path)).ok_or_else(|| not_found(path))?;
         match fault {

@@ -68,7 +68,6 @@ fn invalid_member_lists_are_refused_with_advice() {
             (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
             (Server::open("/data").join("10.0.0.1:7000"), "`listen`"),
             (server().take_over(), "`join`"),
-            (Server::open("/data").listen("0.0.0.0:7000").advertise("127.0.0.1:7000"), "`secret_file`"),
         ] {
             assert_contains(&start_error(builder), advice);
         }
@@ -154,7 +153,7 @@ fn a_public_address_without_a_secret_needs_consent() {
             builder.configure(|config| config.disk.segment_bytes = 64 << 10)
         };
         let (error, log) = (start_error(open()), Log::default());
-        assert!(error.contains("can be reached from other machines") && error.contains("secret"), "{error}");
+        assert!(error.contains("other machines can reach") && error.contains("`secret_file`"), "{error}");
         let server = start_one(open().insecure().logger(log.logger()));
         assert!(log.count("because neither a secret nor TLS is set up") > 0, "{:#?}", log.lines());
         assert_eq!(server.call(add("a")).unwrap(), 1);

@@ -1,0 +1,147 @@
+//! Moves files and directories into other directories.
+//!
+//! Such a move changes two directories, and a file system writes both changes to its journal together. So after a power
+//! failure, a file has either its old or its new place. If a move survives, all earlier ones do too.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use rand::Rng;
+
+use super::{
+    Unsynced,
+    machine::{Machine, Place},
+    names::Target,
+};
+
+/// A move that is not durable yet.
+#[derive(Clone)]
+pub(super) struct Move {
+    from: Place,
+    to: Place,
+    target: Target,
+}
+
+impl Machine {
+    /// Moves a file or a directory to a place where there is nothing yet.
+    pub(super) fn move_to(&mut self, from: Place, to: Place, target: Target) -> io::Result<()> {
+        if self.names(&to.directory)?.cached.contains_key(&to.name) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        self.names(&from.directory)?.cached.remove(&from.name);
+        self.names(&to.directory)?.cached.insert(to.name.clone(), target);
+        if target == Target::Directory {
+            self.relocate(&from.path(), &to.path());
+        }
+        self.moves.push(Move { from, to, target });
+        Ok(())
+    }
+
+    /// Makes all moves durable if one of them has changed this directory, because it is being synced.
+    pub(super) fn sync_moves(&mut self, directory: &Path) {
+        let touches = |moved: &Move| moved.from.directory == directory || moved.to.directory == directory;
+        if self.moves.iter().any(touches) {
+            for moved in std::mem::take(&mut self.moves) {
+                self.keep(&moved);
+            }
+        }
+    }
+
+    /// Decides after a power failure which moves have survived, and undoes the others. The names of each directory are
+    /// the durable ones already.
+    pub(super) fn recover_moves(&mut self, unsynced: Unsynced) {
+        let mut moves = std::mem::take(&mut self.moves);
+        let survive = match unsynced {
+            Unsynced::Lost => 0,
+            Unsynced::Kept => moves.len(),
+            Unsynced::Random if moves.is_empty() => 0,
+            Unsynced::Random => self.random.random_range(0..=moves.len()),
+        };
+        let undone = moves.split_off(survive);
+        for moved in undone.iter().rev().filter(|moved| moved.target == Target::Directory) {
+            self.relocate(&moved.to.path(), &moved.from.path());
+        }
+        moves.iter().for_each(|moved| self.keep(moved));
+        self.directories.values_mut().for_each(|names| names.cached = names.durable.clone());
+    }
+
+    /// Makes a move durable, together with the names of the directories that it leads to.
+    fn keep(&mut self, moved: &Move) {
+        if let Some(names) = self.directories.get_mut(&moved.from.directory) {
+            names.release(&moved.from.name, moved.target);
+        }
+        let (mut place, mut target) = (moved.to.clone(), moved.target);
+        while let Some(names) = self.directories.get_mut(&place.directory) {
+            names.durable.insert(place.name, target);
+            let Ok(above) = self.place(&place.directory) else { break };
+            (place, target) = (above, Target::Directory);
+        }
+    }
+
+    /// Changes the paths of a directory and of everything in it.
+    fn relocate(&mut self, from: &Path, to: &Path) {
+        let all = std::mem::take(&mut self.directories);
+        let (moved, mut others): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(path, _)| path.starts_with(from));
+        others.retain(|(path, _)| !path.starts_with(to));
+        let moved = moved.into_iter().map(|(path, names)| {
+            let within = path.strip_prefix(from).map(Path::to_owned).unwrap_or_default();
+            (to.iter().chain(&within).collect::<PathBuf>(), names)
+        });
+        self.directories = others.into_iter().chain(moved).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::log::{FileSystem as _, OpenMode};
+
+    use super::{super::SimulatedFileSystem, *};
+
+    #[test]
+    fn a_crash_leaves_what_was_moved_in_its_old_or_its_new_place() {
+        let (mut moved, mut stayed) = (0, 0);
+        for seed in 0..40 {
+            let files = SimulatedFileSystem::new(seed);
+            files.create_directories(Path::new("/data/log")).unwrap();
+            for (name, contents) in [("/data/identity", "1"), ("/data/log/segment", "2")] {
+                let file = files.open(Path::new(name), OpenMode::CreateNew).unwrap();
+                file.write_all_at(contents.as_bytes(), 0).unwrap();
+                file.sync_all().unwrap();
+            }
+            ["/", "/data", "/data/log"]
+                .iter()
+                .for_each(|path| files.sync_directory(Path::new(path)).unwrap());
+            files.create_directories(Path::new("/data/old")).unwrap();
+            for name in ["identity", "log"] {
+                files.rename(&Path::new("/data").join(name), &Path::new("/data/old").join(name)).unwrap();
+            }
+            let is_synced = seed % 4 == 0;
+            if is_synced {
+                files.sync_directory(Path::new("/data/old")).unwrap();
+            }
+            files.restart();
+            let place = |name: &str, contents: &str| {
+                let found =
+                    ["/data", "/data/old"].map(|place| files.contents(&Path::new(place).join(name)).ok());
+                let is_moved = found[1].is_some();
+                assert_eq!(
+                    found.into_iter().flatten().collect::<Vec<_>>(),
+                    [contents.as_bytes()],
+                    "seed {seed}"
+                );
+                is_moved
+            };
+            // If the second move has survived, the first one has too.
+            let places = (place("identity", "1"), place("log/segment", "2"));
+            assert!(
+                places != (false, true) && (!is_synced || places == (true, true)),
+                "seed {seed}: {places:?}"
+            );
+            *(if places.1 { &mut moved } else { &mut stayed }) += 1;
+        }
+        assert!(moved > 10 && stayed > 0);
+    }
+}
