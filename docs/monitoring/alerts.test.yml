@@ -103,5 +103,5 @@ tests:
           - exp_labels: { job: jobs, group: orders, servers: "n1 n2 | n3", entries: "5 to 9", severity: page }
             exp_annotations:
               summary: "The replicas of the group orders in jobs differ (n1 n2 | n3) since an entry from 5 to 9"
-              description: "The state machine is not deterministic. Correct it, choose the right replica, and run `quorate rebuild` for the others."
+              description: "Run `quorate verify`, which names the replicas and says what to do. Do not rebuild any before you know the cause."
       - { alertname: QuorateReplicasDiffer, eval_time: 4m, exp_alerts: [] }

@@ -73,7 +73,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "The replicas of the group {{ $labels.group }} in {{ $labels.job }} differ ({{ $labels.servers }}) since an entry from {{ $labels.entries }}"
-          description: "The state machine is not deterministic. Correct it, choose the right replica, and run `quorate rebuild` for the others."
+          description: "Run `quorate verify`, which names the replicas and says what to do. Do not rebuild any before you know the cause."
 
       - alert: QuorateCommandsFail
         expr: >-

@@ -41,7 +41,8 @@ fn print_comparisons(comparisons: &[Comparison]) -> Result<(), Failure> {
     if others.iter().any(|comparison| comparison.differs()) {
         print(
             "\nCorrect what is not deterministic in the state machine. Then choose a server whose state is right, and run\n\
-             `quorate rebuild SERVER --from RIGHT [--group NAME]` for each server with another state",
+             `quorate rebuild SERVER --from RIGHT [--group NAME]` for each server with another state.\n\
+             But if a directory was replaced by an older copy, rebuild nothing: one replica may have the only copy of some commands",
         )?;
     }
     Ok(())
