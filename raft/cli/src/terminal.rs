@@ -36,6 +36,7 @@ pub(crate) fn progress_bar(template: &str) -> ProgressBar {
 /// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what will change.
 pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> Result<(), Failure> {
     if options.yes {
+        eprintln!("{}", consequences.trim_start());
         return Ok(());
     }
     if !io::stdin().is_terminal() {

@@ -210,6 +210,9 @@ impl ClusterAgent {
         let replies = self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })?;
+        if replies.len() < commands.len() {
+            return Err(AdminError::Aborted);
+        }
         for reply in &replies {
             if let MetadataReply::Groups(reply) = reply {
                 self.check_reply(*reply)?;

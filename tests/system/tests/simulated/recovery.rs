@@ -79,6 +79,19 @@ fn a_returning_server_of_the_old_cluster_is_refused_and_told_why() {
     });
 }
 
+#[test]
+fn a_returning_majority_continues_the_old_cluster_and_cannot_change_the_new_one() {
+    simulate(|| {
+        let (addresses, plan) = stopped_cluster();
+        plan.execute("/new", |_, _| ()).unwrap();
+        let new = start_one(server_in("/new".as_ref(), &addresses[2]));
+        let old = start([0, 1].map(|at| server(&addresses[at]))).map(Result::unwrap);
+        assert_eq!((old[0].call(add("old")), new.call(add("new"))), (Ok(1), Ok(1)));
+        sleep(3 * SECOND);
+        assert_eq!((old[1].query(count("new")), new.query(count("old"))), (Ok(0), Ok(0)));
+    });
+}
+
 /// The number of keys that the tests of damage write, and the number of those that the third server gets.
 const KEYS: (usize, usize) = (150, 100);
 
