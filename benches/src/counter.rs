@@ -10,7 +10,7 @@ use quorate::{
 
 /// Counts commands.
 #[derive(Default)]
-pub struct Counter(u64);
+pub(crate) struct Counter(u64);
 
 impl StateMachine for Counter {
     type Response = u64;

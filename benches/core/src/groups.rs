@@ -41,11 +41,6 @@ impl<L: Lockstep> Lockstep for Groups<L> {
         self.groups[self.latest].lend_to(&mut next.groups[next.latest]);
     }
 
-    /// Drops all nodes except the one at `position` in each group.
-    fn keep_only(&mut self, position: usize) {
-        self.groups.iter_mut().for_each(|group| group.keep_only(position));
-    }
-
     /// Returns what the nodes at the same position in all groups have applied together.
     fn applied(&self) -> Vec<Applied> {
         let mut sums = Vec::new();

@@ -47,9 +47,6 @@ pub trait Lockstep {
     where
         Self: Sized;
 
-    /// Drops all nodes except the one at `position`, if there is one, and all messages between them.
-    fn keep_only(&mut self, position: usize);
-
     /// Returns what each node has applied so far.
     fn applied(&self) -> Vec<Applied>;
 }
@@ -335,11 +332,6 @@ impl<S: StorageWriter> Lockstep for Cluster<S> {
 
     fn lend_to(&mut self, next: &mut Self) {
         swap(&mut self.network, &mut next.network);
-    }
-
-    fn keep_only(&mut self, position: usize) {
-        self.nodes = self.nodes.drain(..).skip(position).take(1).collect();
-        self.network = Vec::new();
     }
 
     fn applied(&self) -> Vec<Applied> {

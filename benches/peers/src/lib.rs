@@ -8,11 +8,9 @@
 pub mod cluster;
 pub mod disk;
 pub mod end_to_end;
-pub mod groups;
 pub mod in_process;
 pub mod log_replication;
 pub mod machine;
-pub mod memory;
 pub mod options;
 pub mod report;
 
@@ -40,11 +38,6 @@ pub const COMPARISONS: &[Entry] = &[
         compare: log_replication::compare,
     },
     Entry {
-        name: "memory",
-        about: "what an entry takes beside its payload, an idle node, and how often memory is asked for, beside raft-rs",
-        compare: memory::compare,
-    },
-    Entry {
         name: "disk",
         about: "the log on disk alone, beside raft-engine and beside a bare write",
         compare: disk::compare,
@@ -53,11 +46,6 @@ pub const COMPARISONS: &[Entry] = &[
         name: "in_process",
         about: "three nodes with their threads in one process, and one client, beside openraft",
         compare: in_process::compare,
-    },
-    Entry {
-        name: "groups",
-        about: "many groups on three servers with one log each, beside the same groups by themselves",
-        compare: groups::compare,
     },
     Entry {
         name: "end_to_end",

@@ -11,7 +11,6 @@
 
 mod elections;
 mod forwards;
-mod lossy;
 mod membership;
 mod reads;
 mod replication;

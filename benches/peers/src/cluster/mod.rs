@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use quorate_core_benches::{
     groups::Groups,
-    lockstep::{self, Case, Lockstep},
+    lockstep::{self, Case},
 };
 
 use crate::Failure;
@@ -57,14 +57,6 @@ impl Cluster {
         match &mut self.0 {
             Kind::Quorate(cluster) => case.time(cluster, batches),
             Kind::RaftRs(cluster) => case.time(cluster, batches),
-        }
-    }
-
-    /// The nodes, one step at a time.
-    pub fn lockstep(&mut self) -> &mut dyn Lockstep {
-        match &mut self.0 {
-            Kind::Quorate(cluster) => cluster,
-            Kind::RaftRs(cluster) => cluster,
         }
     }
 }

@@ -134,11 +134,6 @@ impl Lockstep for Cluster {
         std::mem::swap(&mut self.network, &mut next.network);
     }
 
-    fn keep_only(&mut self, position: usize) {
-        self.nodes = self.nodes.drain(..).skip(position).take(1).collect();
-        self.network = Vec::new();
-    }
-
     fn applied(&self) -> Vec<Applied> {
         self.nodes.iter().map(|node| node.applied).collect()
     }
