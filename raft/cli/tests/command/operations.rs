@@ -44,7 +44,10 @@ fn servers_join_and_are_replaced_and_removed() {
     assert!(unasked.errors.contains("Afterwards: The cluster can take no more failures."), "{unasked:?}");
     let removed = cluster.run(&["remove", &cluster.addresses[1], "--yes"]);
     assert_eq!(with_names(&removed.output, &cluster.addresses), "removed {2}. It may be switched off\n");
-    assert!(removed.errors.contains("can take no more failures"), "a script's log has the warning: {removed:?}");
+    assert!(
+        removed.errors.contains("can take no more failures"),
+        "a script's log has the warning: {removed:?}"
+    );
     let last = cluster.run(&["remove", "n2", "--yes"]);
     assert_eq!(last.code, 1, "{last:?}");
     assert!(last.errors.contains("the last member of its cluster"), "{last:?}");

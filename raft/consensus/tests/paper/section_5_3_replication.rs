@@ -167,8 +167,8 @@ fn logs_converge_by_appends_alone() {
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2, 3, 4]));
 }
 
-/// An append that begins below the follower's commit index is accepted up to there without a check. Deviation: the
-/// entries after the commit index are ignored, and have to be sent again.
+/// An append that begins below the follower's commit index is accepted up to there without a check. Its entries
+/// after the commit index are added.
 #[test]
 fn append_from_below_the_commit_adds_the_entries_after_it() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);

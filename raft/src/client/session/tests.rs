@@ -3,10 +3,7 @@
 use std::{collections::VecDeque, future::poll_fn, thread};
 
 use super::*;
-use crate::{
-    protocol::BATCH_MAX,
-    sessions::tests::{Replica, block_on},
-};
+use crate::{protocol::BATCH_MAX, sessions::tests::Replica, task::block_on};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -5,15 +5,7 @@ mod limits;
 mod model;
 mod random;
 
-use std::{
-    convert::Infallible,
-    future::Future,
-    pin::pin,
-    sync::Arc,
-    task::{Context, Poll, Wake},
-    thread::{self, Thread},
-    time::Duration,
-};
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 
@@ -25,26 +17,6 @@ use crate::{
     consensus::{LogIndex, Term},
     node::internals::Timestamp,
 };
-
-/// A minimal executor.
-pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-
-    let waker = Arc::new(Unpark(thread::current())).into();
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
-    }
-}
 
 /// Returns the beginning of a snapshot with these sessions.
 fn bytes_of(sessions: StoredSessions) -> Vec<u8> {

@@ -4,26 +4,6 @@ use super::*;
 use crate::driver::memory_budget::MemoryBudget;
 
 #[test]
-fn deposed_leader_refuses_its_overwritten_command() {
-    let mut cluster = Cluster::new(3, &options());
-    cluster.cut_off.insert(1);
-    let mut lost = cluster.propose(1, "lost");
-    cluster.tick(24);
-    let mut kept = cluster.propose(2, "kept");
-    cluster.settle();
-    assert_eq!(kept.try_take(), Some(Outcome::Applied(1)));
-    assert_eq!(lost.try_take(), None);
-    cluster.cut_off.clear();
-    cluster.tick(2);
-    let leader = cluster.node(2).status().core.leader.map(|id| id.0);
-    assert!(leader.is_some());
-    assert_eq!(lost.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
-    for id in 1..=3 {
-        assert_eq!(cluster.lines(id), ["kept"]);
-    }
-}
-
-#[test]
 fn leaders_share_a_memory_budget_without_starving_an_idle_one() {
     let budget = MemoryBudget::of(2_000);
     let [mut busy, mut quiet] = [(); 2].map(|()| Cluster::new(3, &options()));

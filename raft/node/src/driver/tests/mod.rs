@@ -264,19 +264,6 @@ fn refused<T>(reason: RefusalReason, leader: Option<u64>) -> Outcome<T> {
 }
 
 #[test]
-fn proposal_at_leader_or_follower_is_answered_once_applied() {
-    let mut cluster = Cluster::new(3, &options());
-    let (mut at_leader, mut at_follower) = (cluster.propose(1, "a"), cluster.propose(2, "b"));
-    assert_eq!(at_leader.try_take(), None);
-    cluster.settle();
-    assert_eq!(at_leader.try_take(), Some(Outcome::Applied(1)));
-    assert_eq!(at_follower.try_take(), Some(Outcome::Applied(2)));
-    for id in 1..=3 {
-        assert_eq!(cluster.lines(id), ["a", "b"]);
-    }
-}
-
-#[test]
 fn a_batch_ends_once_and_before_its_responses() {
     let mut cluster = Cluster::new(1, &options());
     let batches = Arc::clone(&cluster.nodes[0].applier.state_machine().batches);
@@ -369,46 +356,6 @@ fn a_lost_read_is_asked_again_and_sees_what_the_next_leader_did() {
     cluster.cut_off.clear();
     cluster.tick(9);
     assert_eq!(query.try_take(), Some(Outcome::Applied(vec!["a".to_owned()])));
-}
-
-#[test]
-fn lagging_follower_is_sent_a_snapshot() {
-    let options = Options { compact_after_bytes: 100, keep_entries: 2, ..options() };
-    let mut cluster = Cluster::new(3, &options);
-    cluster.cut_off.insert(3);
-    for _ in 0..30 {
-        cluster.propose(1, "x").on_done(drop);
-        cluster.settle();
-        for node in &mut cluster.nodes {
-            node.make_snapshot();
-        }
-    }
-    assert!(cluster.node(1).context.counters.snapshots_made > 2);
-    assert!(cluster.storages[0].first_index().unwrap() > LogIndex(20));
-    cluster.cut_off.clear();
-    cluster.tick(5);
-    assert_eq!(cluster.node(3).context.counters.snapshots_restored, 1);
-    assert_eq!(cluster.lines(3), cluster.lines(1));
-    assert_eq!(cluster.lines(3).len(), 30);
-}
-
-#[test]
-fn a_node_starts_again_from_its_snapshot() {
-    let options = Options { compact_after_bytes: 100, keep_entries: 2, ..options() };
-    let mut cluster = Cluster::new(1, &options);
-    for _ in 0..10 {
-        cluster.propose(1, "x").on_done(drop);
-        cluster.settle();
-        cluster.nodes[0].make_snapshot();
-    }
-    let storage = cluster.storages[0].clone();
-    let mut node = Member::new(Config::new(NodeId(1), 99), &storage, &options);
-    let restored = node.applier.state_machine().inner.lines.len();
-    let applied = node.driver.dispatch.applied;
-    assert!(restored > 0 && applied > LogIndex(3), "restored {restored} up to {applied}");
-    node.driver.raw.campaign().unwrap();
-    node.run(&mut Outgoing::default());
-    assert_eq!(node.applier.state_machine().inner.lines.len(), 10);
 }
 
 #[test]

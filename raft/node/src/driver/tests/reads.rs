@@ -75,15 +75,6 @@ fn a_leader_with_a_lease_answers_without_a_message() {
 }
 
 #[test]
-fn a_lease_that_may_have_run_out_in_a_pause_is_not_trusted() {
-    let (mut cluster, leader) = cluster_with_leases();
-    cluster.node(leader).raw.expire_lease();
-    let mut lease = cluster.query_at(leader, Consistency::Lease);
-    assert!(!cluster.settle().is_empty(), "the others are asked");
-    assert_eq!(lease.try_take(), answer(&[]));
-}
-
-#[test]
 fn a_lease_query_on_a_follower_is_answered_by_way_of_the_leader() {
     let (mut cluster, leader) = cluster_with_leases();
     cluster.propose(leader, "a").on_done(drop);

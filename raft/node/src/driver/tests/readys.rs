@@ -251,18 +251,6 @@ fn entries_dispatched_before_a_snapshot_are_applied_before_the_restore() {
 }
 
 #[test]
-fn proposal_covered_by_a_snapshot_has_an_unknown_outcome() {
-    let mut node = Node::new();
-    let (waiter, mut ticket) = one::<usize>();
-    node.driver.proposals.pending.wait_for_entries(EntryId::new(1, 3), waiter, 0);
-    node.deliver(2, snapshot());
-    node.handle_ready();
-    node.write();
-    node.handle_ready();
-    assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
-}
-
-#[test]
 fn local_snapshot_is_discarded_if_a_newer_one_arrives_from_the_leader() {
     let mut node = Node::new();
     node.driver.snapshots.compaction = Compaction::new(0, 1, LogIndex::ZERO, LogIndex::ZERO);

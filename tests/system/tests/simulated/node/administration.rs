@@ -50,6 +50,30 @@ fn e16_new_voter_that_does_not_run_blocks_no_commit() {
     });
 }
 
+/// Thesis §4.2.1: a round that takes longer than an election timeout is followed by another one.
+#[test]
+fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        nodes.start_node(N2);
+        let handle = nodes.handle(N1);
+        members(handle.add_learner(N2, TIMEOUT));
+        nodes.agree();
+        nodes.disk(N2).gate.close();
+        nodes.apply(N1, "before the round");
+        nodes.disk(N2).gate.wait_until_it_blocks();
+        let promotion = spawn(move || handle.add_voter(N2, 6 * ELECTION_TIMEOUT));
+        sleep(2 * ELECTION_TIMEOUT);
+        nodes.network.cut_one_way(N1, N2);
+        nodes.apply(N1, "during the round");
+        nodes.disk(N2).gate.open();
+        assert_eq!(
+            refusal_reason(&promotion.join().unwrap()),
+            Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
+        );
+    });
+}
+
 /// E17: During a membership change, the leader made a blocking call to a follower that did not respond. The leader
 /// could do nothing else.
 /// <https://github.com/databendlabs/openraft/issues/1810>
