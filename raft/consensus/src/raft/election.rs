@@ -295,7 +295,7 @@ impl Raft {
     /// Without this, two nodes that need each other's votes could wait for ever: the one with the longer log cannot be
     /// a candidate, and does not learn why. For example, the longer log may be that of a leader that has removed
     /// itself, and the other node does not know that the change is committed.
-    fn learn_commit(&mut self, from: NodeId, committed: Option<EntryId>) -> Result<(), StepError> {
+    pub(crate) fn learn_commit(&mut self, from: NodeId, committed: Option<EntryId>) -> Result<(), StepError> {
         let Some(committed) = committed.filter(|id| id.index > self.log.committed()) else { return Ok(()) };
         if self.is_leader() || !self.log.contains(committed)? {
             return Ok(());

@@ -32,6 +32,12 @@ impl Raft {
         }
         if term < self.term {
             self.answer_older_term(from, term, &message);
+            // Pre-votes do not raise a voter's term, so it may never be able to tell its commit index in this one.
+            if let Message::PreVoteResponse { committed, .. } = message
+                && self.membership.voters.contains(from)
+            {
+                self.learn_commit(from, committed)?;
+            }
             return Ok(());
         }
         if term > self.term && !self.adopt_newer_term(from, term, &message) {

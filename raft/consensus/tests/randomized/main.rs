@@ -60,7 +60,7 @@ fn play(seed: u64) -> World {
 /// What plays a seed again.
 fn command(seed: u64) -> String {
     let pinned = profile::pinned().map(|name| format!("QUORATE_PROFILE={name} ")).unwrap_or_default();
-    format!("QUORATE_SEED={seed} {pinned}cargo test -p quorate-consensus --test randomized break_no_promise")
+    format!("QUORATE_SEED={seed} {pinned}cargo test -p quorate-consensus --test randomized random_schedules")
 }
 
 /// Plays these seeds; how often each thing happened.

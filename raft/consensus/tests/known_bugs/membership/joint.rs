@@ -1,7 +1,7 @@
 //! Membership changes with a joint configuration.
 
 use harness::{Cluster, add_learner, add_voter, kind, remove};
-use quorate_consensus::{LogIndex, NodeId, RawNode, ReadOutcome};
+use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadOutcome, Term};
 
 /// E5: The leader that had entered a joint configuration crashed. Its successors never left the joint configuration,
 /// left it several times, or did not tell the other nodes.
@@ -186,6 +186,30 @@ fn e9_removed_leader_has_a_longer_log_than_its_successor() {
     cluster.lose("commit_notice");
     cluster.propose(1, "in n1's log only");
     cluster.settle();
+    cluster.heal();
+    cluster.pass(50);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+/// The same, but the successor is in a later term. Pre-votes do not raise the old leader's term, so all of its refusals
+/// are of an older term.
+#[test]
+fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
+    let mut cluster = Cluster::of(2);
+    cluster.elect(1);
+    cluster.change(1, [remove(1)]);
+    cluster.deliver(|m| m.to == NodeId(2));
+    for lost in ["append_request", "commit_notice", "vote_request"] {
+        cluster.lose(lost);
+    }
+    cluster.propose(1, "in n1's log only");
+    cluster.settle();
+    cluster.crash(1);
+    cluster.node(1).restart_with_machine();
+    // A late message of a transfer that was given up.
+    cluster.step(Envelope { from: NodeId(1), to: NodeId(2), term: Term(1), message: Message::TimeoutNow });
+    cluster.settle();
+    assert_eq!((cluster.term(1), cluster.term(2)), (1, 2));
     cluster.heal();
     cluster.pass(50);
     assert_eq!(cluster.leader(), Some(2));

@@ -89,7 +89,7 @@ impl SpecificationTracer {
             return Ok(());
         }
         if *term < self.server.current_term {
-            self.answer_older_term(*from, message);
+            self.answer_older_term(*from, message, node);
             return Ok(());
         }
         // The term of these messages has not begun yet.
@@ -122,12 +122,13 @@ impl SpecificationTracer {
         Ok(step == term) // Amendment 2.
     }
 
-    fn answer_older_term(&mut self, from: NodeId, message: &Message) {
+    fn answer_older_term(&mut self, from: NodeId, message: &Message, node: &RawNode) {
         match message {
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 self.server.reply(from, Reply::Heartbeat); // Amendment 6.
             }
             Message::VoteRequest { .. } => self.server.reply(from, Reply::Vote { granted: Some(false) }),
+            Message::PreVoteResponse { committed, .. } => self.learn_commit(*committed, node),
             _ => {}
         }
     }
