@@ -14,8 +14,8 @@ use crate::{
     clock::{SystemClock, Ticker},
     commit_notices::CommitNotices,
     consensus::{
-        Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId, Snapshot, StateRole,
-        Term,
+        ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
+        Snapshot, StateRole, Term,
     },
     env::channel::unbounded,
     event::LoopSender,
@@ -295,6 +295,16 @@ fn commands_of_one_iteration_go_through_the_log_as_one_batch() {
     let after = bench.status().counters;
     assert_eq!(after.entries_applied - before.entries_applied, LIMIT as u64);
     assert!(after.readys - before.readys <= 2, "one to write, one to apply");
+}
+
+#[test]
+fn status_shows_a_change_of_membership_before_the_next_tick() {
+    let mut bench = Bench::new(1);
+    bench.handle.campaign();
+    bench.run();
+    let mut ticket = bench.handle.change_membership(ConfChange::single(ChangeStep::AddLearner(NodeId(2))));
+    bench.run();
+    assert_eq!(ticket.try_take(), Some(Outcome::Applied(bench.handle.status().core.membership)));
 }
 
 #[test]

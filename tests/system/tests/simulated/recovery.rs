@@ -85,7 +85,7 @@ fn a_returning_majority_continues_the_old_cluster_and_cannot_change_the_new_one(
         let (addresses, plan) = stopped_cluster();
         plan.execute("/new", |_, _| ()).unwrap();
         let new = start_one(server_in("/new".as_ref(), &addresses[2]));
-        let old = start([0, 1].map(|at| server(&addresses[at]))).map(Result::unwrap);
+        let old = start([0, 1].map(|at| server::<Words>(&addresses[at]))).map(Result::unwrap);
         assert_eq!((old[0].call(add("old")), new.call(add("new"))), (Ok(1), Ok(1)));
         sleep(3 * SECOND);
         assert_eq!((old[1].query(count("new")), new.query(count("old"))), (Ok(0), Ok(0)));

@@ -11,7 +11,7 @@ use self::servers::{ELECTION_TICKS, Servers};
 use super::Quiescence;
 use crate::{
     Consistency, Options, Outcome, RefusalReason,
-    consensus::{Config, MemStorage, NodeId, StateRole},
+    consensus::{ChangeStep, ConfChange, Config, MemStorage, NodeId, StateRole},
     main_loop::tests::{Bench, TICK},
 };
 
@@ -79,6 +79,21 @@ fn a_leader_whose_guard_is_held_stays_awake() {
     servers.pass(100);
     assert!((0..3).all(|server| !servers.is_quiesced(server)));
     assert!(servers.process(leader).driver().guards.guard().is_some());
+}
+
+#[test]
+fn a_leader_stays_awake_for_a_silent_learner_unless_its_server_is_dead() {
+    let (mut servers, leader) = quiesced(DEFAULT);
+    let learner = others(leader)[0];
+    let demotion = ConfChange::single(ChangeStep::AddLearner(NodeId(learner as u64 + 1)));
+    servers.starts_late = Some(learner);
+    drop(servers.process(leader).bench.handle.change_membership(demotion));
+    for _ in 0..100 {
+        servers.pass(1);
+        assert!(!servers.is_quiesced(leader));
+    }
+    servers.kill(learner);
+    servers.until_quiesced();
 }
 
 /// When a server dies, many groups lose their leaders at once, and the slowest election determines when all of them

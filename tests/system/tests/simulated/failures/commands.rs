@@ -1,6 +1,11 @@
 //! Commands that panic, and the decision to skip them.
 
-use quorate::{Consistency, LeadershipChange, admin::ReplicaRole};
+use quorate::{
+    Consistency, LeadershipChange,
+    admin::ReplicaRole,
+    internals::{RawClient, Verdict},
+    transport::tcp::TcpOptions,
+};
 use quorate_simulator::os::{self, file_system};
 
 use super::*;
@@ -133,6 +138,28 @@ fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
         lose_directory(&file(2));
         let servers = site.start_all([FIXED; 3]);
         assert_eq!(servers.each_ref().map(|server| numbers(server)), [[1, 2, POISON]; 3].map(Vec::from));
+    });
+}
+
+#[test]
+fn a_replica_checks_again_after_it_has_stored_its_promise() {
+    simulate(|| {
+        let ([address], sync) = (addresses(), SECOND / 10);
+        let server = server(&address).start(FIXED).unwrap();
+        server.call(Push(1)).unwrap();
+        sleep(SECOND);
+        let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
+        let mut peer = RawClient::connect(&address, &options, TIMEOUT).unwrap();
+        os::Process::current().machine().set_sync_time(sync, sync);
+
+        // This asks for a promise in round 0, for the next index of the main group.
+        let next = server.status().unwrap().core.last_index.next();
+        peer.send(0, &[1, 3, 6, 1, next.0.try_into().unwrap(), 1, 0]).unwrap();
+        sleep(sync / 10);
+        assert!(files::exists(&directory(&address).join("skips.new")), "the promise is being stored");
+        let _call = server.call_async(Push(2));
+        let (_, verdict) = peer.receive().unwrap();
+        assert!(matches!(&verdict, Verdict::Served(it) if it.starts_with("InProgress")), "{verdict:?}");
     });
 }
 

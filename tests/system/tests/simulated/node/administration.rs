@@ -68,7 +68,7 @@ fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
         nodes.apply(N1, "during the round");
         nodes.disk(N2).gate.open();
         assert_eq!(
-            refusal_reason(&promotion.join().unwrap()),
+            refusal_reason(&promotion()),
             Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
         );
     });

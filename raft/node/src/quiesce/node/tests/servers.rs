@@ -48,6 +48,8 @@ pub(super) struct Servers {
     pub(super) cuts: Vec<(usize, usize)>,
     /// Suspended processes.
     pub(super) paused: Vec<usize>,
+    /// A server whose node has not started yet. Only its failure detector receives packets.
+    pub(super) starts_late: Option<usize>,
     lives: u64,
 }
 
@@ -66,6 +68,7 @@ impl Servers {
             on_the_way: VecDeque::new(),
             cuts: Vec::new(),
             paused: Vec::new(),
+            starts_late: None,
             lives: seed << 32,
         };
         (0..3).for_each(|server| servers.start(server));
@@ -170,6 +173,7 @@ impl Servers {
                 self.on_the_way.push_back((from, to, packet));
             } else if let Some(process) = &mut self.processes[to]
                 && !self.cuts.contains(&(from, to))
+                && (self.starts_late != Some(to) || matches!(packet, Packet::ServerHeartbeat(_)))
             {
                 process.receive(from, packet, self.now);
             }
