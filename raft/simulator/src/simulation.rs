@@ -211,17 +211,17 @@ impl Simulation {
 
     /// Returns the first of these seeds that causes a violation, and the violation. Use this in a test that plants a
     /// bug, to show that the simulation finds it. It does not search for the smallest plan, and takes much less time
-    /// than [`try_check`](Self::try_check).
+    /// than [`try_check`](Self::try_check). It ignores `QUORATE_SEED` and `QUORATE_SEEDS`, because other seeds may miss the bug.
     ///
     /// # Panics
-    /// Panics if a plan cannot be executed, or if `QUORATE_SEED` is not a number.
+    /// Panics if a plan cannot be executed.
     #[track_caller]
     pub fn first_violation(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
         workload: impl Fn() -> Typed,
     ) -> Option<(u64, Violation)> {
-        selected(seeds, number_from_environment(SEED), None).find_map(|seed| {
+        seeds.into_iter().find_map(|seed| {
             let plan = settings(Self::new(seed)).to_valid_plan();
             Some((seed, run(plan, workload(), false).violation?))
         })
