@@ -58,10 +58,10 @@ fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
         nodes.start_node(N2);
         let handle = nodes.handle(N1);
         members(handle.add_learner(N2, TIMEOUT));
-        nodes.agree();
+        sleep(ELECTION_TIMEOUT);
         nodes.disk(N2).gate.close();
         nodes.apply(N1, "before the round");
-        nodes.disk(N2).gate.wait_until_it_blocks();
+        sleep(TICK);
         let promotion = spawn(move || handle.add_voter(N2, 6 * ELECTION_TIMEOUT));
         sleep(2 * ELECTION_TIMEOUT);
         nodes.network.cut_one_way(N1, N2);
