@@ -194,8 +194,12 @@ impl Server {
         let other = log.group(GroupId(u32::MAX), NodeId(1), initial_members())?;
         drop(std::mem::replace(&mut self.storages[number], other));
         log.remove_group(id(number), replica(group.lives))?;
-        let refused = log.group(id(number), replica(group.lives), initial_members());
-        assert!(matches!(refused, Err(OpenError::GroupRemoved { .. })), "a removed replica begins again");
+        match log.group(id(number), replica(group.lives), initial_members()) {
+            Err(OpenError::GroupRemoved { .. }) => {}
+            // The disk may fail while the log removes the snapshots.
+            Err(error @ OpenError::Io { .. }) => return Err(error.into()),
+            other => panic!("a removed replica begins again: {:?}", other.err()),
+        }
         *group = Group { lives: group.lives + 1, model: Model::new(), is_being_removed: false };
         self.storages[number] = log.group(id(number), replica(group.lives), initial_members())?;
         Ok(())

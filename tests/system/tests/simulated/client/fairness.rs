@@ -96,6 +96,8 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
 fn reads_in_the_background_wait_for_a_backlog_only_once() {
     simulate(|| {
         let server = server(ADDRESS).start(Costly::default()).unwrap();
+        // Without a leader, the burst would be refused.
+        server.read(|_| ()).unwrap();
         let _greedy = burst(Load::Command, EXPENSIVE, 2_048);
         sleep(SECOND);
         let reads = [(); 64].map(|()| server.with_background_reads().query_async(Cost::Millis(100)));

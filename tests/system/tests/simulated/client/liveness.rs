@@ -128,6 +128,8 @@ fn slow_reads_and_commands_run_once_and_succeed() {
         let remote = |name| client::<Costly>(&addresses).group::<Costly>(name);
         let [read, watch, command] = ["read", "watch", "command"].map(remote);
         let main = client::<Costly>(&addresses);
+        // All groups have a leader after this.
+        sleep(SECOND);
         let requests = [
             main.query_async(SLOW),
             local.query_async(SLOW),
