@@ -162,7 +162,8 @@ fn without_a_new_version_old_replicas_halt_until_their_update() {
 fn a_new_group_begins_at_the_version_of_its_servers_even_if_one_is_down() {
     simulate(|| {
         let servers = cluster_with::<New, 3>(&addresses(), |_| {});
-        // Each server reports its versions to the cluster.
+        // Each server reports its versions to the cluster, as soon as that has a leader.
+        servers[2].admin().wait_until(|status| status.health.problems.is_empty()).unwrap();
         sleep(SECOND);
         servers[2].stop().unwrap();
         let start = |server: &Server<New>| server.group("new").start(New::default()).unwrap();
