@@ -44,9 +44,10 @@ impl Storm {
                 (true, true) | (false, false) => {}
             }
         }
-        // If a snapshot is older than the membership of a node of raft-rs, that node cannot use it.
+        // If a snapshot is older than the membership of a node of raft-rs, that node cannot use it. Our leader sends the
+        // same snapshot again as long as its log continues after it, so no entries are kept.
         for id in self.cluster.ids().filter(|id| belongs(*id)) {
-            self.cluster.on(id, |node| node.compact(3));
+            self.cluster.on(id, |node| node.compact(0));
         }
         if !members.outgoing.is_empty() {
             if !members.auto_leave {
