@@ -183,8 +183,9 @@ fn take_membership(data: &mut Bytes) -> Option<Membership> {
         let count = data.try_get_u32().ok()?;
         (0..count).map(|_| data.try_get_u64().ok().map(NodeId)).collect()
     };
-    let voters =
-        JointConfig { incoming: MajorityConfig::new(nodes()?), outgoing: MajorityConfig::new(nodes()?) };
+    // Voters are encoded in ascending order, each of them once.
+    let mut majority = || nodes().filter(|ids| ids.is_sorted_by(|a, b| a < b)).map(MajorityConfig::new);
+    let voters = JointConfig { incoming: majority()?, outgoing: majority()? };
     let (learners, learners_next) = (nodes()?, nodes()?);
     let auto_leave = data.try_get_u8().ok().filter(|byte| *byte <= 1)? == 1;
     Some(Membership { voters, learners, learners_next, auto_leave })
