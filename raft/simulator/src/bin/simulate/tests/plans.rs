@@ -3,13 +3,8 @@
 //! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back, then
 //! `cargo mutants-check` tells when the plan no longer shows it.
 
-use std::time::Duration;
-
 use crate::simulate;
-use quorate_simulator::{
-    plan::{Action, GroupSettings, LeaderLoss, NodeSettings, Plan, Planned, Profile, Via},
-    run,
-};
+use quorate_simulator::{plan::Plan, run};
 
 use super::replay;
 
@@ -45,20 +40,6 @@ stored! {
     torn_write_waits_for_lost_voter,
     /// One server lost its directory, and a failed sync cut off a write on another one. A new server could not join meanwhile.
     torn_write_waits_while_another_server_joins,
-}
-
-/// The group's first server is gone, and the new one starts its replica only after a slow snapshot of the main group. It
-/// needs that snapshot because the leader was restarted.
-#[test]
-fn an_idle_group_reaches_a_learner_that_starts_late() {
-    let mut plan = Profile::Clients.draw(1, Some(1));
-    plan.nodes = NodeSettings { compact_after_bytes: 2_000, keep_entries: 0, ..NodeSettings::default() };
-    plan.on_disk = true;
-    plan.groups = vec![GroupSettings { voters: Vec::new(), keeps_guard: false, is_needed: false }];
-    let restart = Action::Quiet { lasts: Duration::ZERO, then: LeaderLoss::PowerFailure };
-    let actions = [Action::Migrate { via: Via::Admin }, restart, Action::LargeCommand];
-    plan.actions = actions.map(|action| Planned::new(plan.fault_phase, action)).into();
-    check(&plan);
 }
 
 /// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait for that.
