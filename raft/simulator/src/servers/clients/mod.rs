@@ -310,11 +310,13 @@ impl Client {
             let state = &shared.groups[group];
             (state.is_wanted, state.incarnation, state.id, !shared.predecessors.is_empty())
         };
-        // An old server may have shown the client a group that the restored cluster never had. And a server that was cut off
-        // may have served a local read from a group that was removed.
-        let is_lost = |caller: &Caller| {
-            (is_restored || caller.may_have_reply.get().is_some())
-                && caller.handle.id().is_some_and(|id| Some(id) < latest_id)
+        let is_lost = |caller: &Caller| match caller.handle.id().zip(latest_id) {
+            // An old server may have shown the client a group that the restored cluster never had. That group can be older
+            // or newer than the one from the backup.
+            Some((id, latest)) if is_restored => id != latest,
+            // A server that was cut off may have served a local read from a group that was removed.
+            Some((id, latest)) => id < latest && caller.may_have_reply.get().is_some(),
+            None => false,
         };
         let is_outdated = |caller: &Caller| caller.incarnation != incarnation || is_lost(caller);
         if is_wanted && self.callers.get(&group).is_none_or(is_outdated) {

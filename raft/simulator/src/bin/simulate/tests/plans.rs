@@ -32,6 +32,9 @@ stored! {
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
     /// quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,
+    /// A group was removed and created again after a backup. The simulated client got a handle of the newer group from old
+    /// servers, and kept it, although that group counts as removed in the restored cluster.
+    old_servers_show_a_group_newer_than_the_backup,
     /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it, and so differed.
     recovered_state_has_a_lost_entry,
     /// A repair waited for the answer of a server that was replaced.
