@@ -10,8 +10,16 @@ use std::{
 
 use super::simulated;
 
-/// A `static` of which each process has its own. It begins with the default value.
-pub struct PerProcess<T>(OnceLock<Arc<T>>);
+/// A `static` of which each process has its own. It begins with the default value, also in the child of a
+/// `fork`, which has none of the threads that the value of its parent relies on.
+pub struct PerProcess<T>(OnceLock<Box<ProcessValue<T>>>);
+
+/// A child adds its value to a list, because replacing one needs a lock that may be held during the `fork`.
+struct ProcessValue<T> {
+    process: u32,
+    value: Arc<T>,
+    child: PerProcess<T>,
+}
 
 impl<T: Default + Send + Sync + 'static> PerProcess<T> {
     pub const fn new() -> Self {
@@ -22,7 +30,14 @@ impl<T: Default + Send + Sync + 'static> PerProcess<T> {
         let key = std::ptr::from_ref(self).addr();
         let own =
             simulated().and_then(|env| env.process_local(key, || Arc::new(T::default())).downcast().ok());
-        own.unwrap_or_else(|| Arc::clone(self.0.get_or_init(Arc::default)))
+        own.unwrap_or_else(|| self.of_process(std::process::id()))
+    }
+
+    fn of_process(&self, process: u32) -> Arc<T> {
+        let first = self
+            .0
+            .get_or_init(|| Box::new(ProcessValue { process, value: Arc::default(), child: Self::new() }));
+        if first.process == process { Arc::clone(&first.value) } else { first.child.of_process(process) }
     }
 }
 
@@ -66,5 +81,21 @@ impl<T: Copy> PerThread<Cell<T>> {
     #[inline]
     pub fn set(&'static self, value: T) {
         self.with(|cell| cell.set(value));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A real `fork` would need unsafe code.
+    #[test]
+    fn forked_process_begins_with_the_default_value() {
+        static VALUE: PerProcess<OnceLock<u32>> = PerProcess::new();
+        VALUE.get().set(0).unwrap();
+        for child in [1, 2].map(|step| std::process::id() + step) {
+            VALUE.of_process(child).set(child).unwrap();
+            assert_eq!(VALUE.of_process(child).get(), Some(&child));
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use parking_lot::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 
-use super::{Instant, simulated};
+use super::{Instant, simulated, thread};
 
 /// A lock that is not poisoned by a panic.
 #[derive(Default, Debug)]
@@ -170,5 +170,36 @@ impl Condvar {
             }
         }
         false
+    }
+}
+
+/// A condition variable for idle threads, which may outlive the last handle of the program for a moment.
+///
+/// A [`Condvar`] links its waiting threads into a global table. The child of a `fork` would inherit these
+/// links without the threads, and its own threads could then miss their wakeups.
+#[derive(Default)]
+pub struct IdleThreads(Mutex<Vec<thread::Thread>>);
+
+impl IdleThreads {
+    /// Wakes one waiting thread.
+    pub fn notify_one(&self) {
+        if let Some(thread) = self.0.lock().pop() {
+            thread.unpark();
+        }
+    }
+
+    /// Releases the lock while `condition` holds, but for `timeout` at most.
+    pub fn wait_while_for<T>(
+        &self,
+        guard: &mut MutexGuard<'_, T>,
+        condition: impl Fn(&T) -> bool,
+        timeout: Duration,
+    ) {
+        let end = Instant::now() + timeout;
+        while condition(guard) && Instant::now() < end {
+            self.0.lock().push(thread::current());
+            unlocked(guard, || thread::park_timeout(end - Instant::now()));
+            self.0.lock().retain(|idle| idle.id() != thread::current().id());
+        }
     }
 }

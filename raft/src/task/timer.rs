@@ -18,7 +18,7 @@ use std::{
 use crate::{
     env::{
         Instant, PerProcess,
-        sync::{Condvar, Mutex, unlocked},
+        sync::{IdleThreads, Mutex, unlocked},
         thread,
     },
     node::internals::call,
@@ -46,7 +46,7 @@ static TIMER: PerProcess<Timer> = PerProcess::new();
 struct Timer {
     state: Mutex<TimerState>,
     /// Notified when a pause begins that ends before all others, and when the last one is dropped.
-    sooner: Condvar,
+    sooner: IdleThreads,
 }
 
 #[derive(Default)]
@@ -123,7 +123,8 @@ impl Timer {
         let mut state = self.state.lock();
         while let Some((&end, _)) = state.tasks.first_key_value() {
             if end.0 > Instant::now() {
-                self.sooner.wait_for(&mut state, end.0 - Instant::now());
+                let is_next = |state: &TimerState| state.tasks.keys().next() == Some(&end);
+                self.sooner.wait_while_for(&mut state, is_next, end.0 - Instant::now());
             } else if let Some(task) = state.tasks.remove(&end) {
                 // Release the lock first, because an executor may poll the task in this call.
                 unlocked(&mut state, || call(Waker::wake, task));

@@ -23,7 +23,7 @@ use slog::{
 use crate as env;
 use crate::{
     Instant, PerProcess, per_thread,
-    sync::{Condvar, Mutex, unlocked},
+    sync::{Condvar, IdleThreads, Mutex, unlocked},
     thread,
 };
 
@@ -60,7 +60,14 @@ pub fn non_blocking(logger: Logger) -> Logger {
 /// Like [`non_blocking`], and adds each dropped line to `counter`.
 pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
     let (least, counter) = (AtomicUsize::new(least_level(&logger)), Arc::clone(counter));
-    let queue = Queue { logger, least, counter, state: Mutex::default(), changed: Condvar::new() };
+    let queue = Queue {
+        logger,
+        least,
+        counter,
+        state: Mutex::default(),
+        has_line: IdleThreads::default(),
+        changed: Condvar::new(),
+    };
     Logger::root(QueueDrain(AssertUnwindSafe(Arc::new(queue))), o!())
 }
 
@@ -103,7 +110,8 @@ struct Queue {
     least: AtomicUsize,
     counter: Arc<AtomicU64>,
     state: Mutex<State>,
-    /// Notified when a line was added or written.
+    has_line: IdleThreads,
+    /// Notified when a line was written.
     changed: Condvar,
 }
 
@@ -151,7 +159,7 @@ impl Queue {
         if state.lines.is_empty() || state.bytes + line.bytes() <= room {
             (state.bytes, state.added) = (state.bytes + line.bytes(), state.added + 1);
             state.lines.push_back(line);
-            self.changed.notify_all();
+            self.has_line.notify_one();
         } else {
             state.is_overflowing = true;
             self.on_dropped(&mut state);
@@ -186,7 +194,7 @@ impl Queue {
             }
             state.written += 1;
             self.changed.notify_all();
-            self.changed.wait_while_for(&mut state, |state| state.lines.is_empty(), IDLE);
+            self.has_line.wait_while_for(&mut state, |state| state.lines.is_empty(), IDLE);
         }
         (state.has_thread, state.lines) = (false, VecDeque::new());
         ACTIVE.get().lock().retain(|queue| !Arc::ptr_eq(queue, self));

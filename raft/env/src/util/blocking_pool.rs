@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use crate::{
-    sync::{Condvar, Mutex},
+    sync::{IdleThreads, Mutex},
     thread,
 };
 
@@ -16,7 +16,7 @@ pub struct BlockingPool {
     /// How long a thread waits for another task before it ends.
     keep_alive: Duration,
     state: Mutex<State>,
-    has_task: Condvar,
+    has_task: IdleThreads,
 }
 
 #[derive(Default)]
@@ -39,7 +39,13 @@ impl BlockingPool {
 
     /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they end.
     pub fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
-        Arc::new(Self { name, max_threads, keep_alive, state: Mutex::default(), has_task: Condvar::new() })
+        Arc::new(Self {
+            name,
+            max_threads,
+            keep_alive,
+            state: Mutex::default(),
+            has_task: IdleThreads::default(),
+        })
     }
 
     /// Returns the number of tasks that run or wait for a thread.
@@ -82,9 +88,7 @@ impl BlockingPool {
     fn work(&self) {
         let mut state = self.state.lock();
         loop {
-            if state.waiting.is_empty() && !self.keep_alive.is_zero() {
-                self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
-            }
+            self.has_task.wait_while_for(&mut state, |state| state.waiting.is_empty(), self.keep_alive);
             let Some((_, task)) = state.waiting.pop_first() else {
                 state.threads -= 1;
                 return;
