@@ -6,6 +6,8 @@
 //! 2. It is **in flight**, in one request with the other commands that were ready.
 //! 3. It ends. Or it is **paused**, if there was no reply and another attempt may get one. After the pause, it is ready again.
 //!
+//! A refused command that holds up the window [gives up its number](SessionState::unblock_window).
+//!
 //! The first command opens the session. If the cluster has ended the session, the next command opens another one. No thread
 //! runs the queue: the thread that has changed it sends what is due.
 
@@ -13,7 +15,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -72,7 +77,8 @@ pub(super) struct Session(Arc<SessionQueue>);
 /// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
 pub(super) struct Call {
     queue: Arc<SessionQueue>,
-    sequence: u64,
+    /// See [`Command::sequence`].
+    sequence: Arc<AtomicU64>,
     stage: CallState,
 }
 
@@ -134,6 +140,8 @@ struct QueuedCommand {
 
 struct Command {
     payload: Vec<u8>,
+    /// Its current number, by which its [`Call`] finds it. Use it only while the queue is locked.
+    sequence: Arc<AtomicU64>,
     /// The session of its earlier attempts.
     session: Option<SessionId>,
     /// Whether an earlier attempt may have been applied.
@@ -164,7 +172,13 @@ impl Session {
 
     /// Sends a command, and repeats it until there is a reply. Does not wait.
     pub(super) fn call(&self, payload: Vec<u8>) -> Call {
-        let (sequence, ticket) = self.0.push(Command { payload, session: None, is_in_doubt: false }, None);
+        let sequence = Arc::default();
+        let ticket = self.0.push(Command {
+            payload,
+            sequence: Arc::clone(&sequence),
+            session: None,
+            is_in_doubt: false,
+        });
         Call { queue: Arc::clone(&self.0), sequence, stage: CallState::Queued(ticket) }
     }
 }
@@ -184,12 +198,11 @@ impl Call {
         if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
             return result;
         }
-        let (queue, sequence) = (Arc::clone(&self.queue), self.sequence);
-        if let Some(slot) = queue.state.lock().slots.get_mut(&sequence) {
+        if let Some(slot) = self.queue.state.lock().slots.get_mut(&self.sequence.load(Relaxed)) {
             slot.wait = Some((Instant::now(), timeout));
         }
         block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            queue.on_timeout(sequence);
+            self.queue.on_timeout(&self.sequence);
             let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
                 return Err(CallError::TimedOut);
             };
@@ -203,11 +216,12 @@ impl Call {
                 CallState::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
                 CallState::Ended(error) => return Poll::Ready(Err(error.clone())),
                 CallState::Refused(command) => {
-                    let command = Command { payload: mem::take(&mut command.payload), ..*command };
-                    // Only with the same number do the servers recognize a command that they may have applied.
-                    let earlier = command.is_in_doubt.then_some(self.sequence);
-                    let (sequence, ticket) = self.queue.push(command, earlier);
-                    (self.sequence, self.stage) = (sequence, CallState::Queued(ticket));
+                    let command = Command {
+                        payload: mem::take(&mut command.payload),
+                        sequence: Arc::clone(&self.sequence),
+                        ..*command
+                    };
+                    self.stage = CallState::Queued(self.queue.push(command));
                     continue;
                 }
             };
@@ -234,9 +248,10 @@ impl Drop for Call {
     fn drop(&mut self) {
         let CallState::Queued(_) = self.stage else { return };
         let mut state = self.queue.state.lock();
-        let is_beyond_window = self.sequence >= state.window_end(self.queue.options);
-        if state.paused.remove(&self.sequence) || (is_beyond_window && state.ready.remove(&self.sequence)) {
-            state.slots.remove(&self.sequence);
+        let sequence = self.sequence.load(Relaxed);
+        let is_beyond_window = sequence >= state.window_end(self.queue.options);
+        if state.paused.remove(&sequence) || (is_beyond_window && state.ready.remove(&sequence)) {
+            state.slots.remove(&sequence);
             self.queue.send_due(state);
         }
     }
@@ -255,25 +270,39 @@ fn in_doubt(refusal: &CallError) -> CallError {
     }
 }
 
+/// Returns whether the cluster may accept other commands, although it has refused one with this error.
+fn may_concern_one(refusal: &CallError) -> bool {
+    use RefusalReason::{TooLarge, UnknownCommand, VersionPending};
+    matches!(refusal.refusal_reason(), Some(TooLarge { .. } | UnknownCommand | VersionPending))
+        || matches!(refusal, CallError::Forbidden { .. })
+}
+
 impl SessionQueue {
-    /// Adds a command, with its `earlier` sequence number or a new one. Returns that number.
-    fn push(self: &Arc<Self>, command: Command, earlier: Option<u64>) -> (u64, Ticket<CommandResult>) {
+    /// Adds a command.
+    fn push(self: &Arc<Self>, command: Command) -> Ticket<CommandResult> {
         let ((caller, ticket), mut state) = (Completion::ticket(), self.state.lock());
         if state.slots.is_empty() {
             state.reset_pauses();
         }
-        let sequence = earlier.unwrap_or(state.next_sequence);
-        state.next_sequence += u64::from(earlier.is_none());
+        // Only with the same number do the servers recognize a command that they may have applied.
+        let sequence = if command.is_in_doubt {
+            command.sequence.load(Relaxed)
+        } else {
+            state.assign_sequence(&command)
+        };
         state
             .slots
             .insert(sequence, QueuedCommand { command, caller, refusal: None, wait: None, is_alone: false });
         state.ready.insert(sequence);
         self.send_due(state);
-        (sequence, ticket)
+        ticket
     }
 
     /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is no longer used.
     fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, SessionState>) {
+        while let Some(caller) = state.unblock_window(self.options) {
+            unlocked(&mut state, || drop(caller));
+        }
         if !mem::replace(&mut state.is_sending, true) {
             while let Some((sequences, commands)) = state.take_request(self.options) {
                 unlocked(&mut state, || self.send(sequences, commands));
@@ -345,8 +374,9 @@ impl SessionQueue {
     }
 
     /// Takes a command out of the queue if it is certain that it has not been applied.
-    fn on_timeout(self: &Arc<Self>, sequence: u64) {
+    fn on_timeout(self: &Arc<Self>, sequence: &AtomicU64) {
         let mut state = self.state.lock();
+        let sequence = sequence.load(Relaxed);
         let Some(slot) = state.slots.get_mut(&sequence) else { return };
         slot.wait = None;
         if let Some((refusal, _)) = slot.refusal.clone().filter(|_| !slot.command.is_in_doubt)
@@ -364,6 +394,36 @@ impl SessionState {
         self.slots
             .first_key_value()
             .map_or(u64::MAX, |(first, _)| first.saturating_add(options.window.max(1)))
+    }
+
+    /// Gives the next sequence number to a command that has certainly not been applied.
+    fn assign_sequence(&mut self, command: &Command) -> u64 {
+        let sequence = self.next_sequence;
+        self.next_sequence += 1;
+        command.sequence.store(sequence, Relaxed);
+        sequence
+    }
+
+    /// Moves refused commands from the front of the window to the end of the queue, while others wait for
+    /// room. A command that may have been applied cannot get another number. It ends with an unknown outcome
+    /// instead, and this returns its caller.
+    fn unblock_window(&mut self, options: SessionOptions) -> Option<WakeUp> {
+        while *self.ready.last()? >= self.window_end(options) {
+            let (&first, slot) = self.slots.first_key_value()?;
+            let (refusal, _) = slot.refusal.clone()?;
+            // If the cluster refuses all commands, the window must still limit how many are sent.
+            if !may_concern_one(&refusal) || !self.paused.remove(&first) {
+                break;
+            }
+            if slot.command.is_in_doubt {
+                return self.end(first, |command| CommandResult::Refused(refusal, command));
+            }
+            let slot = self.slots.remove(&first)?;
+            let sequence = self.assign_sequence(&slot.command);
+            self.slots.insert(sequence, slot);
+            self.paused.insert(sequence);
+        }
+        None
     }
 
     /// Returns the next request, with the sequence numbers of its commands, if one is due.
@@ -444,13 +504,9 @@ impl SessionState {
     }
 
     fn on_refusal(&mut self, sequence: u64, refusal: CallError, attempt: &Attempt) -> Option<WakeUp> {
-        use RefusalReason::{
-            RefusedByLeader, TooLarge, TransferringLeadership, UnknownCommand, VersionPending,
-        };
+        use RefusalReason::{RefusedByLeader, TransferringLeadership};
         let (slot, reason) = (self.slots.get_mut(&sequence)?, refusal.refusal_reason());
-        let may_concern_one = matches!(reason, Some(TooLarge { .. } | UnknownCommand | VersionPending))
-            || matches!(refusal, CallError::Forbidden { .. });
-        if attempt.sequences.len() > 1 && may_concern_one {
+        if attempt.sequences.len() > 1 && may_concern_one(&refusal) {
             slot.is_alone = true;
             self.ready.insert(sequence);
         } else if attempt.is_retryable {
@@ -469,7 +525,7 @@ impl SessionState {
     /// `response` is `None` if the outcome of the command is unknown.
     fn on_response(&mut self, sequence: u64, response: Option<SessionResponse>) -> Option<WakeUp> {
         use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
-        let command = &mut self.slots.get_mut(&sequence)?.command;
+        let QueuedCommand { command, refusal, .. } = self.slots.get_mut(&sequence)?;
         let end = match response {
             Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
             Some(SessionResponse::Refused(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
@@ -486,6 +542,7 @@ impl SessionState {
             Some(_) => Some(Err(CallError::TypeMismatch)),
             None => {
                 command.is_in_doubt = true;
+                *refusal = None;
                 None
             }
         };

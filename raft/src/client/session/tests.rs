@@ -24,6 +24,8 @@ enum Event {
     OtherCluster,
     /// The leader is unknown.
     NoLeader,
+    /// The command needs a later version of the state.
+    VersionPending,
     /// Nothing is wrong.
     Delivered,
 }
@@ -58,6 +60,7 @@ impl Remote {
             (Event::Unreachable, _) => return Err(CallError::unreachable()),
             (Event::OtherCluster, _) => return Err(other_cluster(false)),
             (Event::NoLeader, _) => return Err(refused(RefusalReason::NoLeader)),
+            (Event::VersionPending, _) => return Err(refused(RefusalReason::VersionPending)),
             (Event::DiskFull, _) => return Err(refused(RefusalReason::StorageFull)),
             (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
@@ -360,5 +363,29 @@ fn sessions_opened_at_the_same_index_of_different_logs_are_distinct() {
     for (session, command, count) in [(&new, "b", 1), (&old, "c", 2), (&new, "d", 3)] {
         assert_eq!(call(session, command), Ok(count));
         assert_eq!(remote.replica.lock().times(command), 1, "{command}");
+    }
+}
+
+#[test]
+fn refused_command_leaves_the_window_and_takes_effect_once() {
+    let cases: [(&[Event], _); 2] =
+        [(&[Event::VersionPending], Ok(7)), (&[Event::AnswerLost, Event::VersionPending], Err(UNDECIDED))];
+    for (events, result) in cases {
+        let (remote, session) = open(2);
+        // No timer ends the pauses.
+        session.0.state.lock().has_timer = true;
+        let end_pause = || session.0.on_leader(&Outcome::Applied(()));
+        remote.events.lock().extend(events);
+        let mut kept = session.call("kept".into());
+        if events.len() > 1 {
+            end_pause();
+        }
+        for _ in 0..5 {
+            call(&session, "later").unwrap();
+        }
+        end_pause();
+        assert_eq!(count(kept.wait(PATIENCE)), result);
+        assert!(kept.wait(PATIENCE).is_err());
+        assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
     }
 }

@@ -148,3 +148,26 @@ fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
         assert_eq!(updated.call(version_2::Command::Buy { cents: 150 }).unwrap(), 6);
     });
 }
+
+#[test]
+fn commands_that_wait_for_a_version_hold_up_no_others() {
+    use version_3::Command::{Buy, Redeem};
+    for count in [1, 1_100] {
+        simulate(|| {
+            let [address] = addresses();
+            let old = server(&address).start(version_1::Points::default()).unwrap();
+            let client = client::<version_3::Points>(&[&address]);
+            let waiting: Vec<_> = (0..count).map(|_| client.call_async(Redeem { points: 1 })).collect();
+            let others: Vec<_> = (0..2_500).map(|_| client.call_async(Buy { cents: 100 })).collect();
+            for mut other in others {
+                other.wait(TIMEOUT).unwrap();
+            }
+            old.stop().unwrap();
+            let _new = server(&address).start(version_3::Points::default()).unwrap();
+            for mut command in waiting {
+                command.wait(TIMEOUT).unwrap();
+            }
+            assert_eq!(client.call(Buy { cents: 0 }), Ok(2_500 - count));
+        });
+    }
+}
