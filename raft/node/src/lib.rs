@@ -129,7 +129,7 @@ pub mod internals {
         state_machine::Timestamp,
         thread_role::{THREAD_ROLE, ThreadRole},
         typed::{
-            encoding::{decode_new_command, encode_to_vec, encode_within},
+            encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
             verify::write_and_verify,
         },
         validate::check_settings,

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, Term, WriteSnapshotFn},
     group::GroupId,
+    health::{Conditions, Kind},
     node::{
         Commit, Failure, Method, RestoreError, StateError, StopReason, UnknownCommand,
         internals::{Check, LogClock, Machine, MachineStatus},
@@ -32,7 +33,7 @@ use crate::{
         StoredSessions, SystemCommand, SystemState, stamp,
     },
     typed::{DatabaseError, UserState},
-    util::codec,
+    util::{codec, list},
 };
 
 /// The deadline that is used if the `next_deadline` of a state panics.
@@ -60,6 +61,7 @@ pub(super) struct GroupState {
     pub(super) state_type: StateType,
     pub(super) system: SystemState,
     pub(super) guard: ApplyGuard,
+    pub(super) conditions: Conditions,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
     /// Whether this batch may have changed the user's state since its last digest.
@@ -340,7 +342,14 @@ impl Machine for ReplicaMachine {
         // Check this before the state is read, because an older program may not know its type.
         self.state.versions.require(self.state.group, system.version).map_err(RestoreError::new)?;
         if !snapshot.fill_buf()?.is_empty() {
-            self.state.user.restore(&mut snapshot)?;
+            let dropped = self.state.user.restore(&mut snapshot)?;
+            let message = format!(
+                "this replica has dropped the data in {} from a snapshot, because the state of this program \
+                 has no such field: unless you intend that, stop this server before its next snapshot, and \
+                 run a program that has the field",
+                list(dropped.iter().map(|name| format!("`{name}`")))
+            );
+            self.state.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
         }
         self.sessions.restore(sessions);
         (self.state.system, self.applied) = (system, last);

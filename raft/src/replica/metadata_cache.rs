@@ -86,7 +86,7 @@ impl UserState for Arc<MetadataCache> {
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         let metadata: ClusterMetadata = codec::decode(&bytes).map_err(RestoreError::new)?;
@@ -94,7 +94,7 @@ impl UserState for Arc<MetadataCache> {
         let before = mem::replace(&mut *self.metadata.write(), metadata);
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
         self.update_peers(&before.members);
-        Ok(())
+        Ok(BTreeSet::new())
     }
 }
 

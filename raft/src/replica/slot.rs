@@ -275,12 +275,14 @@ impl ReplicaSlot {
         let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
         let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
         let last = storage.reader().last_index().unwrap_or_default();
+        let conditions = context.conditions.of_group(name);
         let mut machine = ReplicaMachine::new(GroupState {
             group,
             user,
             state_type,
             system: spec.system,
             guard: ApplyGuard::new(&context.failures, group, name, last),
+            conditions: conditions.clone(),
             versions: Arc::clone(&context.versions),
             digests: Arc::clone(&context.digests),
             is_changed: false,
@@ -298,7 +300,6 @@ impl ReplicaSlot {
         // The status of the main group is that of the server, so it must notice at once when a member is silent.
         let host =
             if group == GroupId::MAIN { &resources.host.without_quiescence() } else { &resources.host };
-        let conditions = context.conditions.of_group(name);
         Ok(match &context.transport {
             Some(tcp) => {
                 host.start_machine(raft, options, machine, storage, tcp.sender_of(group), &conditions)

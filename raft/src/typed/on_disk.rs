@@ -5,6 +5,7 @@ mod snapshot;
 
 use std::{
     any::{Any, type_name},
+    collections::BTreeSet,
     error::Error,
     io::{self, Read},
     path::Path,
@@ -428,11 +429,12 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         })
     }
 
-    fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, input: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
         // Keep the old state if the snapshot belongs to a state in memory.
         let format = read_format(input).map_err(RestoreError::new)?;
         self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))
-            .map_err(RestoreError::new)
+            .map_err(RestoreError::new)?;
+        Ok(BTreeSet::new())
     }
 }
 

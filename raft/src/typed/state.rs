@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    collections::BTreeSet,
     io::Read,
     panic::{AssertUnwindSafe, catch_unwind},
     time::Duration,
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{Commit, RestoreError, StateMachine, UnknownCommand},
+    node::{Commit, RestoreError, StateMachine, UnknownCommand, internals::read_state},
     sessions::Reply,
 };
 
@@ -107,7 +108,8 @@ pub trait UserState: Send {
 
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
+    /// Returns the names of the fields in the snapshot whose data the state has dropped.
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError>;
 
     /// Returns the database of a state on disk.
     fn database(&mut self) -> Option<&mut dyn Database> {
@@ -210,7 +212,9 @@ impl<R: Replicated> UserState for Typed<R> {
         StateMachine::snapshot(self)
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        StateMachine::restore(self, snapshot)
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
+        let (state, dropped) = read_state(snapshot).map_err(RestoreError::new)?;
+        *self.state_mut() = state;
+        Ok(dropped)
     }
 }

@@ -63,6 +63,7 @@ kinds! {
     NoLeader: "no_leader", Critical, 10 s, "the time without a leader is over, and commands are accepted again";
     LeaderUnreachable: "leader_unreachable", Critical, 0 s, "this server can send to its leader again, or no longer follows it";
     CatchingUp: "catching_up", Critical, 60 s, "the replica has caught up";
+    FieldsDropped: "fields_dropped", Warning, 0 s, "the replica has loaded a snapshot with all its fields";
     ReplicasDiffer: "replicas_differ", Warning, 0 s, "the replicas no longer differ";
     GroupNotStarted: "group_not_started", Critical, 60 s, "the program has started the group, or no longer needs to";
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";

@@ -19,6 +19,7 @@ mod unknown_fields;
 
 use std::{
     borrow::Borrow,
+    collections::BTreeSet,
     io::{self, BufReader, Read, Write},
 };
 
@@ -144,9 +145,17 @@ pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
 
 /// Reads and decodes a value piece by piece, so that the bytes are never all in memory.
 pub(super) fn read<T: DeserializeOwned>(source: &mut dyn Read) -> Result<T, Error> {
+    Ok(read_state(source)?.0)
+}
+
+/// Decodes a snapshot piece by piece. Also returns the names of the fields whose data the type has dropped.
+pub fn read_state<T: DeserializeOwned>(source: &mut dyn Read) -> io::Result<(T, BTreeSet<String>)> {
     let lent = Lent::default();
     let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
-    Deserializer::new(Input::Stream { stream, last_lent: &lent })?.read_all()
+    let mut deserializer = Deserializer::new(Input::Stream { stream, last_lent: &lent })?;
+    deserializer.dropped = Some(BTreeSet::new());
+    let state = deserializer.read_all()?;
+    Ok((state, deserializer.dropped.unwrap_or_default()))
 }
 
 /// Returns the error for a value whose own bytes could not be decoded.

@@ -44,6 +44,7 @@ impl Host {
             state_type: StateType::of::<S>(),
             system: SystemState::new(53, 1),
             guard: ApplyGuard::new(&self.failures, group, "orders", LogIndex::ZERO),
+            conditions: Conditions::new(logging::discard()),
             versions: Arc::default(),
             digests: Digests::new(None),
             is_changed: false,

@@ -3,7 +3,7 @@
 //! The bytes may come from anywhere. So the [depth](super::depth) is limited, and no length in them is trusted: memory
 //! is allocated for a string only as its bytes arrive.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use cbor4ii::core::{
     dec::{self, Decode, Read as _, Reference},
@@ -33,18 +33,35 @@ const SOME_TAG_HEAD: u8 = 0xda;
 const SHORT_TEXT_FIRST: u8 = 0x60;
 const SHORT_TEXT_LAST: u8 = 0x77;
 
+/// The encodings of 0, `false`, null, and of an empty byte string, text, array and map.
+const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
+
+/// The limits for the number of dropped fields that are named, and for the bytes of each name.
+const DROPPED_MAX: usize = 20;
+const NAME_BYTES_MAX: usize = 100;
+
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
     depth: Depth,
     /// Whether the type has skipped an item, or has read one without saying what it expects. Serde does the latter to
     /// buffer items, and may drop them later.
     pub(super) may_have_ignored: bool,
+    /// The fields with data that the type has skipped, if the caller collects them. This needs a stream.
+    pub(super) dropped: Option<BTreeSet<String>>,
+    /// The last text of a stream. Before the value of a field, it is the name.
+    last_text: Vec<u8>,
 }
 
 impl<'de> Deserializer<'de> {
     /// Reads the format at the beginning of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
-        let mut deserializer = Self { input, depth: Depth::new(), may_have_ignored: false };
+        let mut deserializer = Self {
+            input,
+            depth: Depth::new(),
+            may_have_ignored: false,
+            dropped: None,
+            last_text: Vec::new(),
+        };
         match deserializer.peek()? {
             FORMAT => deserializer.input.advance(1),
             other => return Err(EncodingError::UnknownFormat(other).into()),
@@ -125,9 +142,16 @@ impl<'de> Deserializer<'de> {
         };
         let value = match available {
             Reference::Long(bytes) if end <= bytes.len() => visitor.visit_borrowed_str(utf8(&bytes[1..end])?),
-            Reference::Short(bytes) if end <= bytes.len() => visitor.visit_str(utf8(&bytes[1..end])?),
+            Reference::Short(bytes) if end <= bytes.len() => {
+                bytes[1..end].clone_into(&mut self.last_text);
+                visitor.visit_str(utf8(&self.last_text)?)
+            }
             Reference::Long(_) | Reference::Short(_) => {
-                return visit_text(self.take::<UncheckedStr<_>>()?.0, visitor);
+                let UncheckedStr::<Cow<'_, [u8]>>(text) = self.take()?;
+                if self.dropped.is_some() {
+                    text[..text.len().min(NAME_BYTES_MAX)].clone_into(&mut self.last_text);
+                }
+                return visit_text(text, visitor);
             }
         };
         self.input.advance(end);
@@ -228,7 +252,17 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.deserialize_any(visitor)
+        // Take the names away meanwhile, so that the items inside this one are not added.
+        let mut dropped = self.dropped.take();
+        if let Some(names) = &mut dropped
+            && names.len() < DROPPED_MAX
+            && !EMPTY_VALUES.contains(&self.peek()?)
+        {
+            names.insert(String::from_utf8_lossy(&self.last_text).into());
+        }
+        let value = self.deserialize_any(visitor);
+        self.dropped = dropped;
+        value
     }
 
     /// Serde would silently round an `f64`, which a program with another type may have written.

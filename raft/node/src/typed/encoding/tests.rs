@@ -399,3 +399,22 @@ fn no_memory_is_reserved_for_a_length_that_is_only_claimed() {
         assert!(decode::<Value>(&huge(head)).is_err() && read::<Value>(&mut &huge(head)[..]).is_err());
     }
 }
+
+#[test]
+fn fields_that_a_state_drops_are_named_at_any_depth() {
+    #[derive(Default, Serialize, Deserialize)]
+    #[serde(default)]
+    struct Job {
+        #[serde(alias = "title")]
+        name: String,
+    }
+    fn dropped<T: Serialize + DeserializeOwned>(value: &Value) -> Vec<String> {
+        read_state::<T>(&mut &encode(value).unwrap()[..]).unwrap().1.into_iter().collect()
+    }
+
+    let long = "a_field_with_a_name_that_is_long";
+    for size in [1, 5 << 20] {
+        let jobs = json!([{"title": "x".repeat(size), "empty": []}, {"owner": {"id": 1}, long: 2}]);
+        assert_eq!(dropped::<Vec<Job>>(&jobs), [long, "owner"]);
+    }
+}
