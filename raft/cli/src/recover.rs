@@ -16,7 +16,7 @@ Never start a server of the old cluster again after this. If the missing servers
 stop them first.";
 
 const LOSS: &str = "\n\
-nothing was changed, because a recovery from these directories loses data. Check whether another directory or a backup has more.
+nothing was changed, because a recovery from these directories may lose data. Check whether another directory or a backup has more.
 To create a new cluster without the lost data, use --into DIRECTORY --accept-loss";
 
 pub(crate) fn run(

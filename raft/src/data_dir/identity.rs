@@ -1,13 +1,9 @@
 //! The file `identity`: which server of which cluster a directory belongs to.
 
-use std::{io, path::Path};
-
 use serde::{Deserialize, Serialize};
 
-use super::meta_file;
 use crate::{
     env,
-    log::FileSystem,
     metadata::{InitialMembers, MemberInfo},
 };
 
@@ -43,9 +39,5 @@ impl IdentityFile {
     /// Returns the identity of a new directory.
     pub(super) fn new() -> Self {
         Self { dir_id: env::random_u64(), created_ms: env::unix_millis(), stage: Stage::New }
-    }
-
-    pub(super) fn write(&self, files: &dyn FileSystem, directory: &Path) -> io::Result<()> {
-        meta_file::write(files, &directory.join("identity"), self)
     }
 }

@@ -4,12 +4,17 @@
 //! its rest and the length of the value (4 bytes each, little-endian), an [encoded](codec) value, and zeros. The file is
 //! always replaced as a whole, so that after a crash it is either the old or the new one.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use serde::{Serialize, de::DeserializeOwned};
+use slog::{Logger, warn};
 
 use crate::{
-    env::OpenMode,
+    env::{OpenMode, sync::Mutex},
     error::ServerError,
     log::FileSystem,
     util::{atomic_file, codec, resource_errors::is_exhausted},
@@ -17,37 +22,73 @@ use crate::{
 
 const PAGE: usize = 4096;
 
-/// Reads the value in the file at `path`. Returns `None` if there is no such file.
-pub(crate) fn read<T: DeserializeOwned>(
-    files: &dyn FileSystem,
-    path: &Path,
-) -> Result<Option<T>, ServerError> {
-    let directory = || path.parent().unwrap_or(path).to_owned();
-    let value = match copies(files, path) {
-        Ok([first, second]) => {
-            first.or(second).ok_or_else(|| ServerError::Damaged(format!("{} is damaged", path.display())))?
+/// A small file that can be repaired from memory.
+pub(crate) struct MetaFile {
+    files: Arc<dyn FileSystem>,
+    pub(crate) path: PathBuf,
+    /// The encoded value that was last read or written, or `None` if there is no file. Locked during a write.
+    stored: Mutex<Option<Vec<u8>>>,
+}
+
+impl MetaFile {
+    pub(crate) fn new(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
+        Self { files, path, stored: Mutex::default() }
+    }
+
+    /// Reads the value. Returns `None` if there is no such file.
+    pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, ServerError> {
+        let path = &self.path;
+        let directory = || path.parent().unwrap_or(path).to_owned();
+        let value = match copies(&*self.files, path) {
+            Ok([first, second]) => first
+                .or(second)
+                .ok_or_else(|| ServerError::Damaged(format!("{} is damaged", path.display())))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(ServerError::Directory { path: directory(), source }),
+        };
+        *self.stored.lock() = Some(value.clone());
+        // The checksum is right, so another release has written these bytes.
+        let newer = || {
+            format!(
+                "a later version of this program has written to {}: run that version",
+                directory().display()
+            )
+        };
+        codec::decode(&value).map(Some).map_err(|_| ServerError::ProgramTooOld(newer()))
+    }
+
+    /// Replaces the file. The new value is durable when this returns.
+    pub(crate) fn write(&self, value: &impl Serialize) -> io::Result<()> {
+        let mut stored = self.stored.lock();
+        let value = codec::encode(value);
+        atomic_file::write(&*self.files, &self.path, &contents(&value))?;
+        *stored = Some(value.to_vec());
+        Ok(())
+    }
+
+    /// Restores the file if it is not what was last read or written. Describes the problem if a start would
+    /// still not find that value.
+    pub(crate) fn repair(&self, logger: &Logger) -> Option<String> {
+        let stored = self.stored.lock();
+        let intact_halves = match copies(&*self.files, &self.path) {
+            Ok(halves) => halves.iter().filter(|half| half.is_some() && **half == *stored).count(),
+            Err(error) if is_exhausted(&error) => return None,
+            Err(error) if error.kind() == io::ErrorKind::NotFound && stored.is_none() => return None,
+            Err(_) => 0,
+        };
+        let repaired = match &*stored {
+            _ if intact_halves == 2 => return None,
+            Some(value) => atomic_file::write(&*self.files, &self.path, &contents(value)),
+            None => self.files.remove(&self.path),
+        };
+        let path = self.path.display();
+        if let Err(error) = repaired {
+            return (intact_halves == 0)
+                .then(|| format!("{path} is damaged, and cannot be repaired: {error}"));
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(ServerError::Directory { path: directory(), source }),
-    };
-    // The checksum is right, so another release has written these bytes.
-    let newer = || {
-        format!("a later version of this program has written to {}: run that version", directory().display())
-    };
-    codec::decode(&value).map(Some).map_err(|_| ServerError::ProgramTooOld(newer()))
-}
-
-/// Replaces the file at `path`. The new value is durable when this returns.
-pub(crate) fn write(files: &dyn FileSystem, path: &Path, value: &impl Serialize) -> io::Result<()> {
-    atomic_file::write(files, path, &contents(&codec::encode(value)))
-}
-
-/// Writes the file at `path` again if one of its halves is damaged. Returns whether it was.
-pub(crate) fn repair(files: &dyn FileSystem, path: &Path) -> bool {
-    let Ok([Some(value), None] | [None, Some(value)]) = copies(files, path) else { return false };
-    // If this fails, the intact half is still there.
-    let _written = atomic_file::write(files, path, &contents(&value));
-    true
+        warn!(logger, "{path} was damaged, and is repaired; if this happens again, replace the disk");
+        None
+    }
 }
 
 /// Returns the bytes of a file with this encoded value.
@@ -62,6 +103,7 @@ fn copies(files: &dyn FileSystem, path: &Path) -> io::Result<[Option<Vec<u8>>; 2
     let file = files.open(path, OpenMode::Read)?;
     let half = file.size()? / 2;
     let read = |offset| {
+        file.evict(offset, half);
         let mut bytes = vec![0; usize::try_from(half).map_err(io::Error::other)?];
         file.read_exact_at(&mut bytes, offset)?;
         let fields = atomic_file::check(&bytes).and_then(<[u8]>::split_first_chunk);

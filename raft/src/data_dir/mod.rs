@@ -14,7 +14,7 @@
 
 mod applying;
 mod identity;
-pub(crate) mod meta_file;
+mod meta_file;
 mod predecessor;
 mod restored;
 mod skips;
@@ -25,22 +25,24 @@ use std::{
     sync::Arc,
 };
 
-use slog::{Logger, warn};
-
 #[cfg(test)]
 pub(crate) use self::predecessor::example;
 pub use self::restored::RecoveryError;
 pub(crate) use self::{
     applying::{ApplyingFile, Call, CrashLoopDetector},
     identity::{IdentityFile, Stage},
+    meta_file::MetaFile,
     predecessor::{Predecessor, changed_membership, initial_snapshot, metadata_command, read_metadata},
     restored::RestoredCluster,
-    skips::Skips,
+    skips::{GroupSkips, Skips},
 };
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
 
 /// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
 const LOST_AND_FOUND: &str = "lost+found";
+
+/// What a directory may contain before it has an identity. An earlier start or restore may have crashed.
+const BEFORE_IDENTITY: [&str; 5] = [LOST_AND_FOUND, "arriving", "lock", "identity.new", restored::MARKER];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
 fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
@@ -58,6 +60,7 @@ pub(crate) struct DataDir {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
     identity: IdentityFile,
+    pub(crate) identity_file: Arc<MetaFile>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -67,6 +70,17 @@ impl DataDir {
         let path = path.to_owned();
         let failed = |source| ServerError::Directory { path: path.clone(), source };
         create(&*files, &path).map_err(failed)?;
+        let names = files.list(&path).map_err(failed)?;
+        let has_data = names.iter().any(|name| name.ends_with("identity") || name.ends_with("log"));
+        let foreign = names.iter().find(|name| !BEFORE_IDENTITY.iter().any(|own| name.ends_with(own)));
+        if !has_data && let Some(name) = foreign {
+            return Err(ServerError::Config(format!(
+                "{} contains `{}`, but not the data of a server: check the path. A new server needs an \
+                 empty directory",
+                path.display(),
+                name.display()
+            )));
+        }
         files.create_directories(&path.join("arriving")).map_err(failed)?;
         let lock = files.lock(&path.join("lock")).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {
@@ -78,7 +92,8 @@ impl DataDir {
                 failed(error)
             }
         })?;
-        let identity = match meta_file::read(&*files, &path.join("identity"))? {
+        let identity_file = Arc::new(MetaFile::new(Arc::clone(&files), path.join("identity")));
+        let identity = match identity_file.read()? {
             Some(identity) => identity,
             // If the file is missing but there is a log, the server must not start as a new one.
             None if files.list(&path).map_err(failed)?.contains(&PathBuf::from("log")) => {
@@ -89,7 +104,7 @@ impl DataDir {
             }
             None => {
                 let identity = IdentityFile::new();
-                identity.write(&*files, &path).map_err(failed)?;
+                identity_file.write(&identity).map_err(failed)?;
                 identity
             }
         };
@@ -101,20 +116,7 @@ impl DataDir {
             sync_directories_above(&*files, &path)
                 .map_err(|(path, source)| ServerError::Directory { path, source })?;
         }
-        Ok(Self { files, path, identity, _lock: lock })
-    }
-
-    /// Writes those small files again in which one of the two copies is damaged.
-    pub(crate) fn repair_files(&self, logger: &Logger) {
-        for path in ["identity", "skips"].map(|name| self.join(name)) {
-            if meta_file::repair(&*self.files, &path) {
-                warn!(
-                    logger,
-                    "a half of {} was damaged, and is restored from the other; if this happens again, replace the disk",
-                    path.display()
-                );
-            }
-        }
+        Ok(Self { files, path, identity, identity_file, _lock: lock })
     }
 
     pub(crate) fn identity(&self) -> &IdentityFile {
@@ -143,7 +145,7 @@ impl DataDir {
     pub(crate) fn set_stage(&mut self, stage: Stage) -> Result<(), ServerError> {
         let identity = IdentityFile { stage, ..self.identity.clone() };
         let failed = |source| ServerError::Directory { path: self.path.clone(), source };
-        identity.write(&*self.files, &self.path).map_err(failed)?;
+        self.identity_file.write(&identity).map_err(failed)?;
         self.identity = identity;
         Ok(())
     }
@@ -208,7 +210,8 @@ mod tests {
                 fs::write(&identity, &damaged).unwrap();
                 DataDir::open(crate::env::file_system(), directory.path())
                     .unwrap()
-                    .repair_files(&crate::logging::discard());
+                    .identity_file
+                    .repair(&crate::logging::discard());
                 assert_eq!(fs::read(&identity).unwrap(), bytes, "byte {one}");
                 damaged[one] ^= 1;
             }

@@ -27,7 +27,7 @@ use std::{
 use bytes::Bytes;
 
 pub use self::error::RecoveryError;
-use super::{IdentityFile, Predecessor, Stage, initial_snapshot};
+use super::{IdentityFile, MetaFile, Predecessor, Stage, initial_snapshot};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, EntryKind, HardState, Membership, NodeId, Ready, StorageError,
@@ -147,7 +147,8 @@ impl RestoredCluster {
         if files.list(&states).is_ok() {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
-        IdentityFile { dir_id, created_ms: clock_ms, stage }.write(files, &self.path).map_err(&failed)?;
+        let identity = IdentityFile { dir_id, created_ms: clock_ms, stage };
+        MetaFile::new(file_system(), self.path.join("identity")).write(&identity).map_err(&failed)?;
         files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         sync_directories_above(files, &self.path)
             .map_err(|(path, source)| RecoveryError::io("write to", &path)(source))?;

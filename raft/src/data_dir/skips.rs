@@ -13,7 +13,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::meta_file;
+use super::MetaFile;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, log::FileSystem};
 
 /// What a server knows about the skipped commands of one group.
@@ -27,8 +27,7 @@ pub(crate) struct GroupSkips {
 
 /// The file `skips` and its content.
 pub(crate) struct Skips {
-    files: Arc<dyn FileSystem>,
-    path: PathBuf,
+    pub(crate) file: MetaFile,
     groups: Mutex<BTreeMap<GroupId, GroupSkips>>,
     /// Whether `groups` has any entry, so that the usual command needs no lock.
     is_used: AtomicBool,
@@ -38,9 +37,10 @@ pub(crate) struct Skips {
 
 impl Skips {
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
-        let groups: BTreeMap<_, _> = meta_file::read(&*files, &path)?.unwrap_or_default();
+        let file = MetaFile::new(files, path);
+        let groups: BTreeMap<_, _> = file.read()?.unwrap_or_default();
         let is_used = AtomicBool::new(!groups.is_empty());
-        Ok(Self { files, path, groups: Mutex::new(groups), is_used, writing: Mutex::new(()) })
+        Ok(Self { file, groups: Mutex::new(groups), is_used, writing: Mutex::new(()) })
     }
 
     pub(crate) fn of(&self, group: GroupId) -> GroupSkips {
@@ -89,7 +89,7 @@ impl Skips {
             change(groups.entry(group).or_default());
             groups.clone()
         };
-        meta_file::write(&*self.files, &self.path, &groups)
+        self.file.write(&groups)
     }
 }
 

@@ -73,6 +73,15 @@ impl fmt::Display for RecoveryPlan {
             } else if *end > last.index {
                 write!(f, "; entries after {end} may be lost too, if the lost ones changed the voters")?;
             }
+            let replicas = self.reports.iter().filter_map(|report| report.groups.get(&group.group));
+            let promised: BTreeSet<_> =
+                replicas.flat_map(|held| held.skips.promises.keys().copied()).collect();
+            for index in promised.difference(&group.skipped) {
+                write!(
+                    f,
+                    "; a skip of entry {index} was promised and may have been decided, but is not kept"
+                )?;
+            }
         }
         self.losses().iter().try_for_each(|loss| write!(f, "\n  ! {loss}"))?;
         for report in self.reports.iter().filter(|report| report.server.is_none()) {

@@ -1,7 +1,7 @@
 //! Examines the directory of a stopped server.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
 };
@@ -10,7 +10,9 @@ use crate::{
     consensus::{
         Entry, EntryId, EntryKind, LogIndex, Membership, NodeId, Snapshot, Storage as _, StorageError,
     },
-    data_dir::{IdentityFile, RecoveryError, Skips, Stage, meta_file, metadata_command, read_metadata},
+    data_dir::{
+        GroupSkips, IdentityFile, MetaFile, RecoveryError, Skips, Stage, metadata_command, read_metadata,
+    },
     env::{file_system, fs},
     error::ServerError,
     group::GroupId,
@@ -69,8 +71,8 @@ pub(super) struct GroupDataReport {
     pub(super) has_state: bool,
     /// The entries that change the membership or the metadata.
     pub(super) changes: Vec<Entry>,
-    /// The commands that this server knows to be skipped.
-    pub(super) skipped: BTreeSet<u64>,
+    /// The commands that this server knows to be skipped, and its promises.
+    pub(super) skips: GroupSkips,
 }
 
 /// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
@@ -121,7 +123,7 @@ impl DataDirReport {
                 let node = report.server.as_ref().map(|server| server.node);
                 for group in log.groups() {
                     let mut held = GroupDataReport::of(&log, group, node, &states)?;
-                    held.skipped = skips.as_ref().map(|skips| skips.of(group).skipped).unwrap_or_default();
+                    held.skips = skips.as_ref().map(|skips| skips.of(group)).unwrap_or_default();
                     report.groups.insert(group, held);
                 }
                 report.log = Some(log.incarnation());
@@ -140,7 +142,7 @@ impl DataDirReport {
         if !names.contains(&PathBuf::from("log")) {
             return Err(RecoveryError::NoMember(directory.to_owned()));
         }
-        let (server, log, damage) = match meta_file::read(&*files, &directory.join("identity")) {
+        let (server, log, damage) = match MetaFile::new(file_system(), directory.join("identity")).read() {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
                 let (cluster, node) = (info.initial_members.cluster(), info.node());
                 let initial_members = info.initial_members;

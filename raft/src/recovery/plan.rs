@@ -263,7 +263,7 @@ impl<'a> Survivors<'a> {
         // The entry of the metadata that has decided a skip may be lost.
         let decided = metadata.groups.group(group).into_iter().flat_map(|placement| &placement.skipped);
         let skipped =
-            self.replicas.iter().flat_map(|(_, held)| &held.skipped).chain(decided).copied().collect();
+            self.replicas.iter().flat_map(|(_, held)| &held.skips.skipped).chain(decided).copied().collect();
         GroupPlan { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
     }
 

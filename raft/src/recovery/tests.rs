@@ -226,4 +226,5 @@ fn skip_recorded_only_in_a_survivors_file_is_kept() {
     skips.promise(GroupId::MAIN, 3, 1).unwrap();
     let plan = RecoveryPlan::of([directory.path()]).unwrap();
     assert_eq!(plan.groups()[1].skipped, [2].into(), "a promise is no decision");
+    assert!(plan.to_string().contains("a skip of entry 3 was promised"), "{plan}");
 }

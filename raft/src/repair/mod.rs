@@ -95,16 +95,21 @@ pub(crate) struct Repairer {
     failed: BTreeSet<GroupId>,
     pub(crate) metrics: Arc<RepairMetrics>,
     conditions: Conditions,
+    pub(crate) describe: DescribeGroup,
 }
 
+/// Names a group for an operator.
+type DescribeGroup = Box<dyn Fn(GroupId) -> String + Send>;
+
 impl Repairer {
-    pub(crate) fn new(conditions: Conditions) -> Self {
+    pub(crate) fn new(conditions: Conditions, describe: DescribeGroup) -> Self {
         Self {
             discardable: BTreeMap::new(),
             voter_sets: BTreeMap::new(),
             failed: BTreeSet::new(),
             metrics: Arc::default(),
             conditions,
+            describe,
         }
     }
 
@@ -309,6 +314,7 @@ impl Repairer {
         if own.is_snapshot_damaged || own.damaged.iter().any(|entries| !entries.is_unconfirmed) {
             self.record(group, what);
         } else {
+            let group = (self.describe)(group);
             info!(
                 self.conditions.logger(),
                 "the last write of {group} before the crash was incomplete: {what}"
@@ -318,6 +324,7 @@ impl Repairer {
 
     /// Tells the operator of a repair.
     pub(crate) fn record(&self, group: GroupId, what: &str) {
+        let group = (self.describe)(group);
         event!(
             self.conditions,
             "data_repaired",
@@ -337,6 +344,7 @@ impl Repairer {
         };
         self.metrics.entries_discarded.inc_by(last - first + 1);
         let entries = describe_entries(first, last);
+        let group = (self.describe)(group);
         warn!(
             self.conditions.logger(),
             "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"

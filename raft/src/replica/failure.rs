@@ -96,8 +96,10 @@ pub(super) struct ApplyGuard {
 
 impl Failures {
     pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
+        let skips = Skips::open(directory.shared_files(), directory.join("skips"))?;
+        skips.file.repair(logger);
         Ok(Self {
-            skips: Skips::open(directory.shared_files(), directory.join("skips"))?,
+            skips,
             applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use slog::warn;
 
-use super::{Server, builder::Settings};
+use super::{Server, builder::Settings, repair::Discard};
 use crate::{
     client::{ClusterPin, ConnectionPool, Group},
     cluster::{ClusterAgent, EventLog, Workers},
@@ -14,7 +14,7 @@ use crate::{
         sync::{Mutex, RwLock},
     },
     error::ServerError,
-    group::{GroupId, MAIN_NAME},
+    group::{GroupId, MAIN_NAME, describe_group},
     health::Conditions,
     log::{DiskLog, internals::OnDamage},
     logging,
@@ -183,7 +183,7 @@ impl StartingServer {
             }
             bound => bound,
         };
-        bound.map_err(|error| listen_error(address, error))
+        bound.inspect(|transport| transport.attach(Discard)).map_err(|error| listen_error(address, error))
     }
 
     /// Returns the host that runs the nodes of this server. The nodes of named groups can quiesce.
@@ -237,7 +237,9 @@ impl StartingServer {
         });
         let rpc = rpc.transpose().map_err(ServerError::Thread)?;
 
-        let mut repairer = Repairer::new(context.conditions.clone());
+        let names = Arc::clone(&context.metadata);
+        let describe = move |group| describe_group(&names.read().name_of(group));
+        let mut repairer = Repairer::new(context.conditions.clone(), Box::new(describe));
         let metadata = Arc::new(ReplicaSlot::of_metadata(context, &self.main_config()));
         // The main group comes first, so that a program that is too old or cannot open its state takes no part in the cluster.
         self.start_group(context, &pool, slot, &mut repairer)?;

@@ -77,7 +77,7 @@ pub struct Server<R> {
 
 impl<R: State> Server<R> {
     /// Returns a builder for a server that keeps its data in `directory`. Call [`start`](ServerBuilder::start) to run
-    /// it.
+    /// it. For a new server, the directory must be empty, apart from `lost+found`, or not exist.
     pub fn open(directory: impl AsRef<Path>) -> ServerBuilder<R> {
         ServerBuilder::new(directory.as_ref())
     }

@@ -22,7 +22,7 @@ use crate::{
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Takes the place of the node of the metadata, to which the other servers already send messages.
-struct Discard;
+pub(super) struct Discard;
 
 impl Inbox for Discard {
     fn deliver(&self, _envelope: Envelope) {}
@@ -48,7 +48,6 @@ impl StartingServer {
         if groups.is_empty() {
             return Ok(());
         }
-        context.transport.iter().for_each(|transport| transport.attach(Discard));
         let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, context.seed));
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
@@ -58,7 +57,9 @@ impl StartingServer {
                 .into_iter()
                 .find(|(_, it)| *it != RepairState::Repaired)
             {
-                Some((_, RepairState::Waiting(reason))) => reason,
+                Some((group, RepairState::Waiting(reason))) => {
+                    format!("in {}, {reason}", (repairer.describe)(group))
+                }
                 Some((_, RepairState::Underway | RepairState::NeedsSnapshot { .. })) => continue,
                 Some((_, RepairState::Repaired)) | None => {
                     context.conditions.clear(Kind::DataDamaged);

@@ -34,7 +34,7 @@ impl Settings {
         self.logger = events.logger(self.logger);
 
         let mut directory = DataDir::open(Arc::clone(&self.config.disk.file_system), &self.directory)?;
-        directory.repair_files(&self.logger);
+        directory.identity_file.repair(&self.logger);
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);

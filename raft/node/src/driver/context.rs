@@ -102,8 +102,7 @@ impl Context {
              the voters is running, and can reach it at its address"
         } else if self.counters.messages == 0 {
             "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
-             that they have the right address of this one (if you use `TcpTransport` yourself, also that `attach` was \
-             called)"
+             that they have the right address of this one"
         } else {
             "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
              can reach each other"

@@ -20,7 +20,7 @@ use self::progress::{CheckTime, LagTimer, StallTimer};
 use super::{ClusterAgent, Workers, verification};
 use crate::{
     consensus::{NodeId, StateRole, StorageError, Term},
-    data_dir::DataDir,
+    data_dir::{DataDir, MetaFile},
     env::{File, FileSystem, Instant, OpenMode},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind, event},
@@ -407,7 +407,7 @@ pub(super) struct DiskStatus {
 /// would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
 struct DiskProbe {
     files: Arc<dyn FileSystem>,
-    identity: PathBuf,
+    identity: Arc<MetaFile>,
     /// The directories in which the server creates files.
     directories: [PathBuf; 4],
     /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
@@ -418,7 +418,7 @@ struct DiskProbe {
 impl DiskProbe {
     fn new(cluster: &ClusterAgent, directory: &DataDir) -> Self {
         measure(cluster);
-        let (files, identity) = (directory.shared_files(), directory.join("identity"));
+        let (files, identity) = (directory.shared_files(), Arc::clone(&directory.identity_file));
         let directories = ["", "log", "arriving", "states"].map(|name| directory.join(name));
         Self { files, identity, directories, scratch: directory.scratch_file().ok(), count: 0 }
     }
@@ -428,7 +428,12 @@ impl DiskProbe {
         self.count += 1;
         cluster.disk.lock().running = Some(self.count);
         let error = match self.check_log(cluster) {
-            Ok(()) => self.write().err().map(|error| error.to_string()).or_else(|| self.find_unwritable()),
+            Ok(()) => self
+                .write()
+                .err()
+                .map(|error| error.to_string())
+                .or_else(|| self.find_unwritable())
+                .or_else(|| self.repair_files(cluster)),
             Err(error) => {
                 let text = error.to_string();
                 // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
@@ -449,10 +454,20 @@ impl DiskProbe {
     fn check_log(&self, cluster: &ClusterAgent) -> Result<(), StorageError> {
         let Some(log) = cluster.context.log() else { return Ok(()) };
         log.check()?;
-        match self.files.open(&self.identity, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(log.fail_without(&self.identity)),
+        match self.files.open(&self.identity.path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(log.fail_without(&self.identity.path))
+            }
             Ok(_) | Err(_) => Ok(()),
         }
+    }
+
+    /// Repairs the small files without which the server would not start. Describes one that stays damaged.
+    fn repair_files(&self, cluster: &ClusterAgent) -> Option<String> {
+        let context = &cluster.context;
+        // While the log is open, no other server can run in this directory.
+        let _log = context.log()?;
+        self.identity.repair(&context.logger).or(context.failures.skips.file.repair(&context.logger))
     }
 
     /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.

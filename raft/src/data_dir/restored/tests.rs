@@ -83,7 +83,7 @@ fn only_the_data_of_an_unfinished_restore_are_cleared() {
     assert!(!path.join("log/old").exists() && path.join("backup").exists());
 
     // The process has ended just before it could remove the marker.
-    IdentityFile::new().write(&LocalFileSystem, path).unwrap();
+    MetaFile::new(file_system(), path.join("identity")).write(&IdentityFile::new()).unwrap();
     assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
     // A server has used the directory, and lost its identity.
     drop(crate::data_dir::DataDir::open(Arc::new(LocalFileSystem), path).unwrap());

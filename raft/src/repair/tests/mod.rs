@@ -124,7 +124,12 @@ impl Server {
         let (directory, conditions) = (tempfile::tempdir().unwrap(), Conditions::new(logging::discard()));
         image.0.iter().for_each(|(name, bytes)| fs::write(directory.path().join(name), bytes).unwrap());
         let log = DiskLog::open_with(directory.path(), options, OnDamage::Repair, conditions.clone())?;
-        Ok(Self { log, repairer: Repairer::new(conditions), leads_in: None, directory })
+        Ok(Self {
+            log,
+            repairer: Repairer::new(conditions, Box::new(|group| group.to_string())),
+            leads_in: None,
+            directory,
+        })
     }
 
     /// Returns the files as they would be after a crash.

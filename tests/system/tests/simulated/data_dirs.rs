@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use quorate::Server;
-use quorate_simulator::os::{Process, fs};
+use quorate_simulator::os::{Process, file_system, fs};
 
 use crate::support::*;
 
@@ -105,5 +105,74 @@ fn a_directory_that_cannot_be_used_is_named() {
         files::copy(&other, &own);
         let error = start_error(server(&addresses[0]));
         assert!(error.contains("its data are lost"), "{error}");
+    });
+}
+
+#[test]
+fn new_server_refuses_a_directory_with_foreign_content() {
+    simulate(|| {
+        let open = |path: &str| lone_server_in(Path::new(path));
+        assert_eq!(start_one(open("/data/1")).call(add("a")), Ok(1));
+        assert_contains(&start_error(open("/data")), "/data contains `1`");
+        assert_eq!(file_system().list(Path::new("/data")).unwrap(), [Path::new("1")]);
+        assert_contains(&start_error(open("/data/1/log")), "/data/1/log contains");
+
+        files::write(Path::new("/data/1/notes"), b"");
+        assert_eq!(start_one(open("/data/1")).call(add("a")), Ok(2));
+
+        // A first start on a new volume has crashed.
+        for path in ["/volume/lost+found", "/volume/arriving"] {
+            file_system().create_directories(Path::new(path)).unwrap();
+        }
+        files::write(Path::new("/volume/identity.new"), b"");
+        assert_eq!(start_one(open("/volume")).call(add("a")), Ok(1));
+    });
+}
+
+#[test]
+fn running_server_repairs_the_small_files_that_a_start_needs() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let [mut one, _two, _three] = cluster(&addresses);
+        let foreign = fs::read(&directory(&addresses[1]).join("identity")).unwrap();
+        for name in ["identity", "skips", "applying", "incarnations"] {
+            for bytes in [&[0; 8192][..], &[], &foreign] {
+                files::write(&directory(&addresses[0]).join(name), bytes);
+                sleep(3 * SECOND);
+                one.stop().unwrap();
+                one = start_one(server(&addresses[0]));
+                one.call(add("a")).unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+fn running_server_reports_a_small_file_that_it_cannot_repair() {
+    simulate(|| {
+        let server = start_one(lone_server());
+        let path = Path::new(LONE_DIRECTORY).join("skips");
+        let is_reported =
+            || server.server_status().readiness_failures().any(|it| it.message.contains("skips"));
+        file_system().create_directories(&path).unwrap();
+        wait_until("the server names the file", is_reported);
+        lose_directory(&path);
+        wait_until("the condition ends", || !is_reported());
+    });
+}
+
+#[test]
+fn messages_about_repairs_name_the_group() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let servers = cluster(&addresses);
+        servers[0].call(add("damaged")).unwrap();
+        sleep(SECOND);
+        drop(servers);
+        files::damage_entry(&directory(&addresses[0]), "damaged");
+        assert_contains(&start_error(server(&addresses[0])), "the main group");
+        let log = Log::default();
+        let _servers = [1, 0].map(|at| start_one(server(&addresses[at]).logger(log.logger())));
+        assert_eq!(log.count("the data of the main group on this server were damaged"), 1);
     });
 }
