@@ -412,7 +412,9 @@ impl SessionState {
             let (&first, slot) = self.slots.first_key_value()?;
             let (refusal, _) = slot.refusal.clone()?;
             // If the cluster refuses all commands, the window must still limit how many are sent.
-            if !may_concern_one(&refusal) || !self.paused.remove(&first) {
+            let remaining = self.slots.range(..self.window_end(options)).count() as u64;
+            let is_overtaken = remaining <= options.window / 2 && !slot.command.is_in_doubt;
+            if !(may_concern_one(&refusal) || is_overtaken) || !self.paused.remove(&first) {
                 break;
             }
             if slot.command.is_in_doubt {
@@ -506,7 +508,8 @@ impl SessionState {
     fn on_refusal(&mut self, sequence: u64, refusal: CallError, attempt: &Attempt) -> Option<WakeUp> {
         use RefusalReason::{RefusedByLeader, TransferringLeadership};
         let (slot, reason) = (self.slots.get_mut(&sequence)?, refusal.refusal_reason());
-        if attempt.sequences.len() > 1 && may_concern_one(&refusal) {
+        let is_refused_again = reason == Some(RefusedByLeader) && slot.refusal.is_some();
+        if attempt.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
             slot.is_alone = true;
             self.ready.insert(sequence);
         } else if attempt.is_retryable {

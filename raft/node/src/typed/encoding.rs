@@ -27,7 +27,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{
-    deserializer::Deserializer,
+    deserializer::{Deserializer, EMPTY_VALUES},
     digest::fingerprint,
     error::{Error, reason},
     input::{Input, Lent},
@@ -49,6 +49,9 @@ const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The number of bytes that may be decoded to find the [unknown fields](unknown_fields) of a new command.
 const PROBED_BYTES_MAX: usize = 64 << 20;
+
+/// A larger state is not probed for [unknown fields](unknown_fields), which takes many times its size.
+const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
 const OTHER_VALUE: &str = "it is decoded as another value";
@@ -116,7 +119,7 @@ fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) ->
     let mut deserializer = Deserializer::new(Input::Slice(bytes))?;
     let command = deserializer.read_all()?;
     if deserializer.may_have_ignored {
-        unknown_fields::require_known(bytes, &command, budget)?;
+        unknown_fields::require_known(bytes, &command, budget, &[])?;
     }
     Ok(command)
 }
@@ -145,17 +148,39 @@ pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
 
 /// Reads and decodes a value piece by piece, so that the bytes are never all in memory.
 pub(super) fn read<T: DeserializeOwned>(source: &mut dyn Read) -> Result<T, Error> {
-    Ok(read_state(source)?.0)
+    let lent = Lent::default();
+    let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
+    Deserializer::new(Input::Stream { stream, last_lent: &lent })?.read_all()
 }
 
 /// Decodes a snapshot piece by piece. Also returns the names of the fields whose data the type has dropped.
-pub fn read_state<T: DeserializeOwned>(source: &mut dyn Read) -> io::Result<(T, BTreeSet<String>)> {
+pub fn read_state<T: Serialize + DeserializeOwned>(
+    source: &mut dyn Read,
+) -> io::Result<(T, BTreeSet<String>)> {
+    let mut beginning = Vec::new();
+    let is_whole =
+        io::copy(&mut source.take(PROBED_STATE_BYTES_MAX), &mut beginning)? < PROBED_STATE_BYTES_MAX;
+    let mut source = beginning.chain(source);
     let lent = Lent::default();
-    let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
+    let stream = BufReader::with_capacity(BUFFER_BYTES, &mut source as _);
     let mut deserializer = Deserializer::new(Input::Stream { stream, last_lent: &lent })?;
     deserializer.dropped = Some(BTreeSet::new());
     let state = deserializer.read_all()?;
-    Ok((state, deserializer.dropped.unwrap_or_default()))
+    let mut dropped = deserializer.dropped.unwrap_or_default();
+    // Only probes find the fields that serde drops inside `flatten`, `tag` and `untagged`.
+    if is_whole && deserializer.may_have_ignored {
+        match unknown_fields::require_known(&beginning, &state, PROBED_BYTES_MAX, EMPTY_VALUES)
+            .map_err(Into::into)
+        {
+            // The type writes the skipped fields again, as a struct does with its `tag`.
+            Ok(()) => dropped.clear(),
+            Err(EncodingError::UnknownField(name)) => {
+                dropped.insert(name.to_string());
+            }
+            Err(_) => {}
+        }
+    }
+    Ok((state, dropped))
 }
 
 /// Returns the error for a value whose own bytes could not be decoded.

@@ -368,8 +368,11 @@ fn sessions_opened_at_the_same_index_of_different_logs_are_distinct() {
 
 #[test]
 fn refused_command_leaves_the_window_and_takes_effect_once() {
-    let cases: [(&[Event], _); 2] =
-        [(&[Event::VersionPending], Ok(7)), (&[Event::AnswerLost, Event::VersionPending], Err(UNDECIDED))];
+    let cases: [(&[Event], _); 3] = [
+        (&[Event::VersionPending], Ok(7)),
+        (&[Event::Unreachable], Ok(7)),
+        (&[Event::AnswerLost, Event::VersionPending], Err(UNDECIDED)),
+    ];
     for (events, result) in cases {
         let (remote, session) = open(2);
         // No timer ends the pauses.

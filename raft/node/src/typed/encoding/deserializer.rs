@@ -34,7 +34,7 @@ const SHORT_TEXT_FIRST: u8 = 0x60;
 const SHORT_TEXT_LAST: u8 = 0x77;
 
 /// The encodings of 0, `false`, null, and of an empty byte string, text, array and map.
-const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
+pub(super) const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
 
 /// The limits for the number of dropped fields that are named, and for the bytes of each name.
 const DROPPED_MAX: usize = 20;

@@ -408,6 +408,16 @@ fn fields_that_a_state_drops_are_named_at_any_depth() {
         #[serde(alias = "title")]
         name: String,
     }
+    #[derive(Serialize, Deserialize)]
+    struct Flat {
+        #[serde(flatten)]
+        job: Job,
+    }
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Tagged {
+        Job(Job),
+    }
     fn dropped<T: Serialize + DeserializeOwned>(value: &Value) -> Vec<String> {
         read_state::<T>(&mut &encode(value).unwrap()[..]).unwrap().1.into_iter().collect()
     }
@@ -417,4 +427,7 @@ fn fields_that_a_state_drops_are_named_at_any_depth() {
         let jobs = json!([{"title": "x".repeat(size), "empty": []}, {"owner": {"id": 1}, long: 2}]);
         assert_eq!(dropped::<Vec<Job>>(&jobs), [long, "owner"]);
     }
+    assert_eq!(dropped::<Flat>(&json!({"title": "x", "owner": 1})), ["owner"]);
+    assert_eq!(dropped::<Tagged>(&json!({"type": "Job", "owner": 1})), ["owner"]);
+    assert!(dropped::<Flat>(&json!({"title": "x", "owner": null})).is_empty());
 }

@@ -59,8 +59,13 @@ struct LongContainer {
 }
 
 /// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them, or if the probes
-/// would have to decode more than `budget` bytes.
-pub(super) fn require_known<T>(bytes: &[u8], command: &T, mut budget: usize) -> Result<(), Error>
+/// would have to decode more than `budget` bytes. Values that begin with a `harmless` byte may be ignored.
+pub(super) fn require_known<T>(
+    bytes: &[u8],
+    command: &T,
+    mut budget: usize,
+    harmless: &[u8],
+) -> Result<(), Error>
 where
     T: serde::Serialize + serde::de::DeserializeOwned,
 {
@@ -76,6 +81,9 @@ where
         Ok::<_, EncodingError>(decode::<T>(bytes).ok().and_then(|value| fingerprint(&value).ok()))
     };
     for Field { key, value, .. } in walk.fields_missing_in(again.as_deref()) {
+        if harmless.contains(&bytes[value.start]) {
+            continue;
+        }
         let excerpt = decoded(&walk.excerpt(value, &bytes[value.clone()]))?;
         let is_known = excerpt.is_some() && decoded(&walk.excerpt(value, PROBE))? != excerpt;
         // The type may need the elements that were cut. So only the whole command shows that a field is ignored.
