@@ -71,9 +71,15 @@ impl DataDir {
         let failed = |source| ServerError::Directory { path: path.clone(), source };
         create(&*files, &path).map_err(failed)?;
         let names = files.list(&path).map_err(failed)?;
-        let has_data = names.iter().any(|name| name.ends_with("identity") || name.ends_with("log"));
+        let has_identity = names.contains(&PathBuf::from("identity"));
+        if !has_identity && names.contains(&PathBuf::from("log")) {
+            return Err(ServerError::Damaged(format!(
+                "{} holds a log, but no file `identity`: check the path, and restore that file if you can",
+                path.display()
+            )));
+        }
         let foreign = names.iter().find(|name| !BEFORE_IDENTITY.iter().any(|own| name.ends_with(own)));
-        if !has_data && let Some(name) = foreign {
+        if !has_identity && let Some(name) = foreign {
             return Err(ServerError::Config(format!(
                 "{} contains `{}`, but not the data of a server: check the path. A new server needs an \
                  empty directory",
@@ -95,13 +101,6 @@ impl DataDir {
         let identity_file = Arc::new(MetaFile::new(Arc::clone(&files), path.join("identity")));
         let identity = match identity_file.read()? {
             Some(identity) => identity,
-            // If the file is missing but there is a log, the server must not start as a new one.
-            None if files.list(&path).map_err(failed)?.contains(&PathBuf::from("log")) => {
-                return Err(ServerError::Damaged(format!(
-                    "{} holds a log, but no file `identity`: restore that file if you can",
-                    path.display()
-                )));
-            }
             None => {
                 let identity = IdentityFile::new();
                 identity_file.write(&identity).map_err(failed)?;
