@@ -111,6 +111,7 @@ impl ClusterAgent {
             )),
             PeerRequest::Join { new_member, clock_ms } => self.serve_join(new_member, clock_ms).await,
             PeerRequest::Versions(groups) => Response::of(&self.context.versions.support(&groups)),
+            PeerRequest::Progress(groups) => Response::of(&self.progress(&groups)),
             PeerRequest::TransferLeader { group, to } => self.transfer_from(group, to).await,
             // Only the thread of an operation gets here. The requests of others are served on a thread that may use the disk.
             PeerRequest::PromiseSkip { group, index, round } => self.promise_skip(group, index, round),

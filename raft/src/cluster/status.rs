@@ -15,6 +15,7 @@ use crate::{
     health::Kind,
     metadata::{MemberState, Placement},
     node::{NodeStatus, RefusalReason},
+    protocol::ReplicaProgress,
     replica::Replica,
     util::millis,
 };
@@ -99,6 +100,29 @@ impl ClusterAgent {
             digests: self.context.digests.of(replica.group),
             equal_at: self.results.lock().equal_at.get(&replica.group).copied().unwrap_or(0),
         }
+    }
+
+    /// Returns how far the replicas of these groups on this server have got.
+    pub(super) fn progress(&self, groups: &[GroupId]) -> Vec<ReplicaProgress> {
+        let mut stalls = self.context.conditions.list();
+        stalls.retain(|condition| condition.kind == Kind::ReplicaStalled);
+        let progress = |group: &GroupId| {
+            let Some(replica) = self.running_replica(*group) else { return ReplicaProgress::default() };
+            let status = replica.node.status();
+            let voters = &status.core.membership.voters;
+            let hangs = stalls.iter().any(|stall| stall.group == Some(self.name_of(*group)));
+            let works = voters.contains(replica.id()) && status.failure.is_none() && !hangs;
+            // The status may be a tick old, and clients may have got later replies.
+            let committed = status.core.hard_state.commit.max(replica.node.last_applied());
+            let has_quorum = if replica.leads() {
+                voters.is_quorum(|node| !status.silent_members.contains(&node))
+            } else {
+                // A leader without a majority would have stepped down.
+                status.core.leader.is_some() && self.config.raft.check_quorum
+            };
+            ReplicaProgress { applied: status.applied(), committed: works.then_some(committed.0), has_quorum }
+        };
+        groups.iter().map(progress).collect()
     }
 
     /// Returns at most `max` named groups with greater ids than `after`.

@@ -15,7 +15,10 @@ pub(crate) use self::{
     admin::{AdminCommand, AdminRequest, ReplicaDigest, StateHash},
     batch::{BATCH_BYTES, BATCH_MAX, Batch, batch_len, is_batch_due},
     group::{GroupRequest, Read, ReadResult, Replies, Topology, reply_size},
-    peer::{AnnounceReply, BootstrapState, LogSummaries, PeerRequest, ReplicaSummary, VersionSupport},
+    peer::{
+        AnnounceReply, BootstrapState, LogSummaries, PeerRequest, ReplicaProgress, ReplicaSummary,
+        VersionSupport,
+    },
 };
 pub(crate) use crate::sessions::Reply;
 use crate::{group::GroupId, node::RefusalReason, transport::tcp::Role, util::codec};

@@ -49,6 +49,18 @@ pub(crate) enum PeerRequest {
     /// Copies a state that contains the entries up to `at_least`. Answered by [`Chunk`](super::Response::Chunk)s. If an operator
     /// has chosen this state as the right one, the server first makes it its own snapshot.
     State { group: GroupId, at_least: u64, is_chosen: bool },
+    /// Returns the [`ReplicaProgress`] for each of these groups.
+    Progress(Vec<GroupId>),
+}
+
+/// How far a replica has got. A replica that does not run has the default values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ReplicaProgress {
+    pub(crate) applied: u64,
+    /// Its commit index, if it is a voter whose state has not failed, and does not hang.
+    pub(crate) committed: Option<u64>,
+    /// Whether it knows of a leader that hears from a majority.
+    pub(crate) has_quorum: bool,
 }
 
 /// The id of a server, and the addresses that it knows of all servers, including its own.

@@ -111,6 +111,7 @@ fn requests() -> Vec<Request> {
         .to(GROUP)
     }));
     requests.extend(operations().into_iter().map(|command| AdminRequest::Execute { id: 7, command }.into()));
+    requests.push(PeerRequest::Progress(vec![GROUP]).into());
     requests
 }
 

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
-    cluster::ClusterAgent,
+    cluster::{ClusterAgent, reconciler::CatchUp},
     consensus::NodeId,
     group::{MAIN_NAME, METADATA_NAME},
     metadata::{
@@ -22,7 +22,7 @@ use crate::{
 impl ClusterAgent {
     /// Describes what a server that is joining or being promoted waits for.
     pub(super) fn describe_join(&self, node: NodeId) -> String {
-        block_on(self.join_blocker(node)).unwrap_or_else(|| {
+        block_on(CatchUp::default().blocker(self, node)).unwrap_or_else(|| {
             format!("{node} must receive the end of the log, and a majority must commit its new role")
         })
     }
@@ -144,7 +144,7 @@ impl ClusterAgent {
     pub(super) fn promote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {
-            // Named groups do not count, because each gives its replica a vote only when that has caught up.
+            // The vote waits until the server has caught up, also in the named groups.
             let consequence = format!("{node} cannot get a vote, because it is not healthy");
             self.preflight(blocked_on, |health| {
                 [MAIN_NAME, METADATA_NAME]

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use super::plan::{DesiredMembers, Observed, Step};
+use super::{
+    CatchUp,
+    plan::{DesiredMembers, Observed, Step},
+};
 use crate::{
     cluster::{ClusterAgent, RESPONSE_TIMEOUT},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
@@ -57,7 +60,7 @@ fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Members
     if group != GroupId::METADATA || membership.voters.is_joint() {
         return Vec::new();
     }
-    // The join of a learner does not end with a change of the membership, so `check_joins` completes it.
+    // The join of a learner does not end with a change of the membership, so `check_join` completes it.
     let has_role = |(node, member): &(NodeId, &Member)| match (member.state, member.is_learner) {
         (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(*node),
         (MemberState::Changing, true) => membership.learners.contains(node),
@@ -85,23 +88,25 @@ pub(super) struct MembershipTask {
     replica: Arc<Replica>,
     /// The entry that each learner must receive before it is promoted.
     targets: BTreeMap<NodeId, LogIndex>,
+    /// For a vote on the metadata, a server must also catch up in all its other groups.
+    catch_ups: BTreeMap<NodeId, CatchUp>,
 }
 
 impl MembershipTask {
     pub(super) fn new(cluster: Arc<ClusterAgent>, replica: Arc<Replica>) -> Self {
-        Self { cluster, replica, targets: BTreeMap::new() }
+        Self { cluster, replica, targets: BTreeMap::new(), catch_ups: BTreeMap::new() }
     }
 
     /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on now.
     pub(super) async fn run(mut self) -> Result<(), String> {
-        let (group, mut pauses) = (self.replica.group, Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0));
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0);
         loop {
             let Some((status, desired, done)) = self.read_current().await? else { return Ok(()) };
             if !done.is_empty() {
                 self.record(&status.membership, &done).await?;
                 continue;
             }
-            let (step, problems) = self.plan(group, &desired, &status).await;
+            let (step, problems) = self.plan(&desired, &status).await;
             match step {
                 Step::Change { voters, learners } => {
                     self.change(&status.membership, &voters, &learners).await?;
@@ -144,12 +149,7 @@ impl MembershipTask {
     }
 
     /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong with them.
-    async fn plan(
-        &mut self,
-        group: GroupId,
-        desired: &DesiredMembers,
-        status: &Status,
-    ) -> (Step, Vec<String>) {
+    async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<String>) {
         let (membership, mut observed, mut problems) = (&status.membership, Observed::default(), Vec::new());
         let mut has_log = BTreeSet::new();
         for (node, progress) in status.progress.iter().filter(|(node, _)| membership.learners.contains(node))
@@ -166,11 +166,13 @@ impl MembershipTask {
         };
         if !is_clear(&observed) {
             // A read replica that is down must not delay anything.
-            let mut nodes: Vec<_> = desired.wanted().chain(membership.voters.nodes()).collect();
-            nodes.sort_unstable();
-            nodes.dedup();
-            let probes =
-                nodes.into_iter().map(|node| self.probe(group, node, membership, has_log.contains(&node)));
+            let mut catch_ups = BTreeMap::new();
+            for node in desired.wanted().chain(membership.voters.nodes()) {
+                catch_ups.entry(node).or_insert(self.catch_ups.remove(&node).unwrap_or_default());
+            }
+            let probes = catch_ups
+                .iter_mut()
+                .map(|(node, catch_up)| self.probe(*node, membership, has_log.contains(node), catch_up));
             any(probes, |probed| {
                 match probed {
                     Ok((node, has_caught_up)) => {
@@ -182,6 +184,7 @@ impl MembershipTask {
                 is_clear(&observed)
             })
             .await;
+            self.catch_ups = catch_ups;
         }
         let step = desired.next_step(membership, &observed);
         if self.replica.failed_at().is_none() || !matches!(step, Step::Wait | Step::Blocked) {
@@ -205,11 +208,12 @@ impl MembershipTask {
     /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it `has_log`.
     async fn probe(
         &self,
-        group: GroupId,
         node: NodeId,
         membership: &Membership,
         has_log: bool,
+        catch_up: &mut CatchUp,
     ) -> Result<(NodeId, bool), String> {
+        let group = self.replica.group;
         if !self.cluster.is_running(group, node).await {
             return Err(format!("{} does not answer, or does not run the group", server_of(node)));
         }
@@ -217,7 +221,10 @@ impl MembershipTask {
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
         }
-        Ok((node, has_log && (group != GroupId::METADATA || self.cluster.join_blocker(node).await.is_none())))
+        Ok((
+            node,
+            has_log && (group != GroupId::METADATA || catch_up.blocker(&self.cluster, node).await.is_none()),
+        ))
     }
 
     /// Changes the membership, and waits until that is settled.

@@ -16,6 +16,7 @@
 
 pub(super) mod discovery;
 
+mod catch_up;
 mod joins;
 mod membership;
 mod plan;
@@ -34,8 +35,8 @@ use std::{
 
 use slog::o;
 
-pub(super) use self::membership::desired_members;
 use self::membership::{MembershipTask, is_metadata_converging};
+pub(super) use self::{catch_up::CatchUp, membership::desired_members};
 use super::ClusterAgent;
 use crate::{
     data_dir::{DataDir, Stage},

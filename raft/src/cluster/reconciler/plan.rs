@@ -26,7 +26,7 @@ pub(in crate::cluster) struct DesiredMembers {
 pub(super) struct Observed {
     /// The replicas that have just responded.
     pub(super) running: BTreeSet<NodeId>,
-    /// The learners that have received the log. For the metadata, their servers must be healthy too.
+    /// The learners that have received the log. For the metadata, they must have caught up in all groups.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 

@@ -17,6 +17,9 @@ pub(crate) struct Words {
 /// A [`Hold`] of this word stops `clone`, which a replica calls when it starts.
 pub(crate) const CLONE: &str = "(clone)";
 
+/// Adding this word takes 50 ms.
+pub(crate) const SLOW: &str = "(slow)";
+
 impl Clone for Words {
     fn clone(&self) -> Self {
         Hold::wait(CLONE);
@@ -39,6 +42,9 @@ impl Replicated for Words {
         match command {
             Command::Add(word) => {
                 Hold::wait(&word);
+                if word == SLOW {
+                    sleep(50 * MILLISECOND);
+                }
                 let count = self.counts.entry(word).or_default();
                 *count += 1;
                 *count

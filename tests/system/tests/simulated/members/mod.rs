@@ -1,6 +1,7 @@
 //! Servers that join, move, and are removed.
 
 mod addresses;
+mod catch_up;
 mod learners;
 mod take_over;
 
