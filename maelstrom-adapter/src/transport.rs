@@ -287,6 +287,9 @@ impl Serialize for Body<'_> {
                 body.serialize_entry("committed", &commit.0)?;
             }
             Message::Propose { proposals } => body.serialize_entry("entries", &proposals.len())?,
+            Message::ProposeAccepted { sequences, .. } => {
+                body.serialize_entry("accepted", &sequences.len())?
+            }
             Message::ProposeRefused { sequences, .. } => body.serialize_entry("refused", &sequences.len())?,
             // The token only has a meaning for the reader, so it is left out.
             Message::ReadIndexResponse { index, .. } => {

@@ -17,7 +17,8 @@ pub struct Config {
     /// With the same seed and the same calls, a node behaves the same. In production, use a different seed for every
     /// node, and each time a node starts. Nodes with equal election timeouts would split their votes again and again. A
     /// node that uses the same request ids as before its restart could take a late answer for a current one,
-    /// and so answer a read from an old state. `Config::with_random_seed` draws one.
+    /// and so answer a read from an old state. `Config::with_random_seed` draws one. A `Node` or a `Server`
+    /// draws its own at each start, and ignores this one.
     pub seed: u64,
 
     /// The minimum time, in ticks, for which a follower waits for its leader before it starts an election. The actual
@@ -79,7 +80,8 @@ pub struct Config {
     /// The maximum number of appends to one follower that are not acknowledged yet. Default: 256.
     ///
     /// If this is too small, the follower has nothing to do while its answers are on their way. If it is too large,
-    /// more has to be sent again after a loss.
+    /// more has to be sent again after a loss. This limit and the next also apply to the messages in which a
+    /// follower forwards proposals.
     #[doc(alias = "max_inflight_msgs")]
     pub max_inflight_messages: usize,
 

@@ -127,6 +127,19 @@ impl Proposal {
         Entry::OVERHEAD + self.data.len() + self.context.len()
     }
 
+    /// Its id, if a follower of this library has forwarded it.
+    #[must_use]
+    pub fn forward_id(&self) -> Option<ForwardId> {
+        ForwardId::from_context(&self.context)
+    }
+
+    /// Splits the proposals of a message into the batches that were [proposed
+    /// together](crate::RawNode::propose_all). The proposals of a batch have consecutive ids.
+    pub fn batches(proposals: &[Self]) -> impl Iterator<Item = &[Self]> {
+        proposals
+            .chunk_by(|one, next| one.forward_id().is_some_and(|id| next.forward_id() == Some(id.nth(1))))
+    }
+
     /// Creates the entry with this id.
     #[must_use]
     pub fn into_entry(self, id: EntryId) -> Entry {
@@ -204,7 +217,7 @@ impl ForwardId {
     const TAG: u8 = b'Q';
     const LENGTH: usize = 17;
 
-    /// The id of the proposal that the same node has forwarded `n` places after this one.
+    /// The id of the proposal that is `n` places after this one in the same batch.
     #[must_use]
     pub const fn nth(self, n: usize) -> Self {
         Self { origin: self.origin, sequence: self.sequence.wrapping_add(n as u64) }

@@ -175,7 +175,8 @@ pub enum ProposeError {
         /// The term that was given.
         term: Term,
     },
-    /// The proposal is larger than [`Config::max_entry_bytes`](super::Config::max_entry_bytes).
+    /// The proposal is larger than [`Config::max_entry_bytes`](super::Config::max_entry_bytes). On a
+    /// follower, commands that are proposed together count as one.
     #[error("the proposal has {size} bytes, more than the {max} that max_entry_bytes allows")]
     TooLarge {
         /// Its size.
@@ -193,7 +194,8 @@ pub enum ProposeError {
     #[error("the leader's disk is full: free some room there, and try again later")]
     StorageFull,
     /// Too many entries are not committed yet, or not durable on the leader's own disk
-    /// ([`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes)).
+    /// ([`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes)). A follower applies the same
+    /// limit to the proposals that it forwards.
     #[error("{uncommitted} bytes wait to be committed: slow down, and see whether a quorum is up")]
     Busy {
         /// The size of these entries.

@@ -336,6 +336,7 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         | Message::EntriesLost { .. }
         | Message::HeartbeatResponse { .. }
         | Message::Propose { .. }
+        | Message::ProposeAccepted { .. }
         | Message::ProposeRefused { .. }
         | Message::TransferRequest
         | Message::TimeoutNow

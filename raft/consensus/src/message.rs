@@ -154,6 +154,14 @@ pub enum Message {
         /// The proposals, in the order in which they are to be appended.
         proposals: Vec<Proposal>,
     },
+    /// *Leader → follower.* The leader has appended these proposals. It says so only to a follower that is
+    /// behind, and might give them up before their entries arrive.
+    ProposeAccepted {
+        /// Their sequence numbers ([`ForwardId`](super::ForwardId)).
+        sequences: Vec<u64>,
+        /// The index of the first one. The others follow it directly.
+        first: LogIndex,
+    },
     /// *Leader → follower.* The leader has refused these proposals, and will never append them.
     ProposeRefused {
         /// Their sequence numbers ([`ForwardId`](super::ForwardId)).
@@ -198,6 +206,7 @@ impl Message {
             | Self::EntriesLost { .. }
             | Self::HeartbeatResponse { .. }
             | Self::Propose { .. }
+            | Self::ProposeAccepted { .. }
             | Self::ProposeRefused { .. }
             | Self::TransferRequest
             | Self::TimeoutNow
@@ -224,6 +233,7 @@ impl Message {
             Self::HeartbeatResponse { .. } => "heartbeat_response",
             Self::CommitNotice { .. } => "commit_notice",
             Self::Propose { .. } => "propose",
+            Self::ProposeAccepted { .. } => "propose_accepted",
             Self::ProposeRefused { .. } => "propose_refused",
             Self::TransferRequest => "transfer_request",
             Self::TimeoutNow => "timeout_now",
@@ -278,6 +288,7 @@ impl fmt::Display for Message {
             Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals } => write!(f, "Propose count={}", proposals.len()),
+            Self::ProposeAccepted { first, .. } => write!(f, "ProposeAccepted first={first}"),
             Self::ProposeRefused { sequences, .. } => write!(f, "ProposeRefused count={}", sequences.len()),
             Self::TransferRequest => f.write_str("TransferRequest"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),

@@ -223,7 +223,8 @@ impl RawNode {
     /// no commands. The ids of the others follow that of the first: see [`Proposed::nth`].
     ///
     /// A leader appends all of them, one after the other, or none. They count together against
-    /// [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes).
+    /// [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards them in one
+    /// message, which must fit into [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
     ///
     /// # Errors
     /// As for [`propose`](Self::propose), if one of them is refused. Then none was accepted.
@@ -256,6 +257,15 @@ impl RawNode {
     /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
         self.call(|raft| raft.propose_conf_change(change))
+    }
+
+    /// Checks that this node leads, and that no change of membership is in progress. If a quorum then
+    /// [confirms](Self::verify_leader) this leader, its [membership](Self::membership) was the latest one.
+    ///
+    /// # Errors
+    /// The [`ConfChangeError`] with which any change would be refused now.
+    pub fn check_conf_change(&self) -> Result<(), ConfChangeError> {
+        self.raft.check_conf_change()
     }
 
     /// Transfers leadership to `to` (thesis §3.10). A later [`Ready::transfers`] reports the result, after an election
@@ -363,7 +373,7 @@ impl RawNode {
             || raft.log.has_applicable()
             || raft.log.has_restore()
             || raft.has_outcomes()
-            || raft.forwards.has_unsent()
+            || raft.forwards.can_send()
             || raft.log.committed() != self.hard_state.commit
             || raft.state_changed && self.has_state_changed()
             || raft.has_unsent()
@@ -603,8 +613,10 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
         // Collect the messages that are created below in the memory of the Ready, so that they need not be moved there.
         swap(&mut raft.outbox.immediate, &mut ready.messages);
     }
-    raft.send_forwards();
     // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
+    if raft.forwards.are_awaited() || raft.forwards.can_send() {
+        raft.advance_forwards()?;
+    }
     raft.replicate()?;
     let max_bytes = raft.config.overrides.max_committed_bytes_per_ready;
     if let Err(error) = raft.log.take_applicable(max_bytes, &mut ready.committed_entries) {

@@ -170,12 +170,12 @@ pub enum ForwardOutcome {
     /// The leader has appended it as this entry. Whether it is committed shows when an entry at that index is
     /// committed: it is either this one, or another one that has replaced it.
     Appended(EntryId),
-    /// The leader has refused it. It is in no log, and never will be.
+    /// It will never be committed: the leader has refused it, or a later leader has continued without it.
     Refused,
     /// The leader has refused it because its storage is full: see
     /// [`ProposeError::StorageFull`](super::ProposeError::StorageFull).
     StorageFull,
-    /// The leader has not answered in time, or was reported as down. The proposal may still be committed, or not.
+    /// The leader has not answered in time, or a snapshot hides the answer. It may be committed, or not.
     Unknown,
 }
 

@@ -126,7 +126,7 @@ impl OpenError {
     }
 
     /// Converts to an [`io::Error`] with a fitting kind.
-    fn into_io(self) -> io::Error {
+    pub(super) fn into_io(self) -> io::Error {
         let kind = match &self {
             Self::Io { source, .. } => source.kind(),
             Self::Gone(_) => io::ErrorKind::NotFound,

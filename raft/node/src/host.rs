@@ -208,7 +208,7 @@ impl Host {
     #[doc(hidden)]
     pub fn start_machine<S: Machine>(
         &self,
-        config: Config,
+        mut config: Config,
         options: Options,
         state_machine: S,
         storage: impl StorageWriter + 'static,
@@ -220,6 +220,9 @@ impl Host {
         if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
             return Err(StartError::StorageLost { node: config.id });
         }
+        // The ids of forwarded commands and of reads come from the seed. With that of an earlier run, the node
+        // would take late answers for current ones.
+        config.seed = crate::env::random_u64();
         let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
         let (inner, to_loop) = (&self.inner, self.next_sender());

@@ -283,6 +283,9 @@ impl Driver {
     /// Turns the next `Ready` into messages and jobs, and then creates the jobs that had to wait for those. Returns whether
     /// the leader, the membership or the leadership guard has changed.
     pub(super) fn handle_ready(&mut self) -> Result<bool, StopReason> {
+        if let Some(reason) = self.read_failure.get() {
+            return Err(reason.clone());
+        }
         let has_changed = self.raw.has_ready() && self.take_ready()?;
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
@@ -310,6 +313,8 @@ impl Driver {
         ready.transfers.drain(..).for_each(|transfer| self.transfers.on_end(transfer, leader));
         for read in ready.reads.drain(..) {
             has_changed |= self.guards.on_read(read, self.dispatch.applied, self.raw.hard_state().commit);
+            self.membership.on_read(read);
+            self.transfers.on_read(read);
             self.reads.on_read(read);
         }
 

@@ -48,8 +48,8 @@ pub struct Options {
     /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the log.
     /// Default: 64 MiB.
     ///
-    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value, with
-    /// [`Config::seed`](crate::consensus::Config::seed). So the nodes of a cluster make their snapshots at different times.
+    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value.
+    /// So the nodes of a cluster make their snapshots at different times.
     ///
     /// After the node has made a snapshot of more than 1 MiB, the next one also waits until the applied entries are four
     /// times as large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth, and the log may need five

@@ -20,7 +20,7 @@ use super::{
     commit_notices::CommitNotices,
     driver::{Driver, snapshots::SnapshotMade},
     error::{Component, StopReason},
-    event::{Control, NodeKey, Request},
+    event::{Control, Event, NodeKey, Request},
     node_metrics::NodeMetrics,
     quiesce::node::Quiescence,
     request::outcome::{Outcome, RefusalReason},
@@ -192,7 +192,10 @@ impl RunningNode {
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let own = Arc::clone(&is_cancelled);
         let write = move || {
-            to_loop.control(Control::SnapshotMade(Box::new(task.run(own))));
+            match task.run(own) {
+                Ok(made) => to_loop.control(Control::SnapshotMade(Box::new(made))),
+                Err(reason) => to_loop.send(Event::Stop(reason)),
+            }
             drop(alive);
         };
         match self.snapshots.pool.run(Box::new(write)) {

@@ -19,7 +19,12 @@ use super::{
     request::outcome::RefusalReason,
     status::NodeStatus,
 };
-use crate::{consensus::NodeId, env::sync::Mutex, metrics::AddedSources, util::notifier::Notifier};
+use crate::{
+    consensus::{NodeId, StateRole},
+    env::sync::Mutex,
+    metrics::AddedSources,
+    util::notifier::Notifier,
+};
 
 /// The room in a full queue for events that are [sent only once](PeerEvent::is_sent_once).
 const RESERVED_EVENTS: usize = 64;
@@ -167,6 +172,10 @@ impl Shared {
         if status.stopped.is_none() {
             status.queued_requests = self.requests.queued.load(Ordering::Relaxed);
             status.queued_messages = self.messages.queued.load(Ordering::Relaxed);
+        } else {
+            status.core.role = StateRole::Follower;
+            status.core.leader = None;
+            status.core.progress.clear();
         }
         status.counters.messages_dropped = self.messages.rejected.load(Ordering::Relaxed);
         status.counters.requests_refused += self.requests.rejected.load(Ordering::Relaxed);

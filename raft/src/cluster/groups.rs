@@ -60,7 +60,8 @@ impl ClusterAgent {
         // An outdated table may contain groups whose removal another server has already reported as done.
         self.sync_metadata_within(limit)?;
         let missing: Vec<_> = names.iter().filter(|name| self.group_named(name).is_none()).collect();
-        for names in missing.chunks(CREATE_MAX) {
+        // A follower must be able to forward a batch in one message.
+        for names in missing.chunks((self.config.raft.max_entry_bytes / 1024).clamp(1, CREATE_MAX)) {
             let servers = on
                 .iter()
                 .map(|server| self.server_named(server).map(|id| id.0))

@@ -51,7 +51,7 @@ pub(crate) use self::{
 use crate::{
     admin::{AdminError, ClusterStatus},
     client::{Connection, ConnectionPool},
-    consensus::{NodeId, StateRole},
+    consensus::NodeId,
     env::{
         Instant,
         sync::{Mutex, RwLock},
@@ -149,11 +149,7 @@ impl ClusterAgent {
     /// Returns the status of the replica of the main group. It has stopped only if the server has, and not while it is restarted.
     pub(crate) fn main_status(&self) -> NodeStatus {
         let mut status = self.main_replica().node.status();
-        let is_paused = status.stopped.is_some();
         status.stopped = self.stop_reason();
-        if is_paused && status.stopped.is_none() {
-            (status.core.role, status.core.leader) = (StateRole::Follower, None);
-        }
         status
     }
 

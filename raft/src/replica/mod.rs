@@ -57,8 +57,7 @@ impl Replica {
 
     /// Returns whether the replica leads its group, as far as it knows.
     pub(crate) fn leads(&self) -> bool {
-        let status = self.node.status();
-        status.core.role == StateRole::Leader && status.stopped.is_none()
+        self.node.status().core.role == StateRole::Leader
     }
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).

@@ -293,8 +293,7 @@ impl ReplicaSlot {
         if let Some(limits) = options.overrides.session_limits {
             machine.sessions.set_limits(limits);
         }
-        // The ids of forwarded commands and of reads come from the seed, so a replica that is restarted needs a new one.
-        (raft.id, raft.seed) = (spec.node, env::random_u64());
+        raft.id = spec.node;
         // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
         raft.forward_proposals = true;
         // The status of the main group is that of the server, so it must notice at once when a member is silent.

@@ -79,6 +79,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("heartbeat response", Message::HeartbeatResponse { echo: bytes("round") }),
         ("commit notice", Message::CommitNotice { commit }),
         ("propose", Message::Propose { proposals: vec![forwarded()] }),
+        ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),
         ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),
         ("timeout now", Message::TimeoutNow),

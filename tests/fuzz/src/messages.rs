@@ -95,7 +95,11 @@ impl Known {
             19 => {
                 let count = choices.count(4);
                 let sequences = (0..count).map(|_| choices.number(&[0])).collect();
-                Message::ProposeRefused { sequences, is_storage_full: count == 3 }
+                if count == 2 {
+                    Message::ProposeAccepted { sequences, first: self.index(choices).max(LogIndex(1)) }
+                } else {
+                    Message::ProposeRefused { sequences, is_storage_full: count == 3 }
+                }
             }
             20 => Message::TransferRequest,
             21 => Message::TimeoutNow,
@@ -165,7 +169,11 @@ impl Known {
             (Message::Propose { proposals }, false) => {
                 let ids = proposals.iter().filter_map(|proposal| ForwardId::from_context(&proposal.context));
                 let sequences = ids.map(|id| id.sequence).collect();
-                (term, Message::ProposeRefused { sequences, is_storage_full: false })
+                if self.last.index.0 % 2 == 1 {
+                    (term, Message::ProposeAccepted { sequences, first: self.last.index })
+                } else {
+                    (term, Message::ProposeRefused { sequences, is_storage_full: false })
+                }
             }
             (Message::TransferRequest, true) => (term, Message::TimeoutNow),
             (Message::TimeoutNow, true) => (

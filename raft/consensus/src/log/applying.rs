@@ -17,12 +17,12 @@ impl Log {
 
     pub(crate) fn has_applicable(&self) -> bool {
         let is_behind = self.applying_bytes >= self.max_applying_bytes;
-        self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_repair
+        self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_retry
     }
 
     /// Has the next `Ready` try again to read an entry that was damaged.
     pub(crate) fn tick(&mut self) {
-        self.awaits_repair = false;
+        self.awaits_retry = false;
     }
 
     /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored before, a crash could
@@ -60,8 +60,8 @@ impl Log {
             } else {
                 let last = applicable.min(self.memory.base().index);
                 match stored_entries(&*self.storage, first, last, bytes_left) {
-                    Err(StorageError::Damaged(_)) => {
-                        self.awaits_repair = true;
+                    Err(error) if error.is_temporary() => {
+                        self.awaits_retry = true;
                         break;
                     }
                     run => run.inspect_err(|_| self.applying = before)?,
@@ -85,7 +85,7 @@ impl Log {
             entries.push(run);
         }
         debug_assert!(
-            self.applying > before || self.awaits_repair,
+            self.applying > before || self.awaits_retry,
             "there are entries to apply after {before}, and none was handed out"
         );
         if self.applying > before {

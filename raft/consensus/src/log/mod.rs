@@ -63,7 +63,7 @@ pub(super) struct Log {
     /// still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
     /// Whether the next entry to apply was [damaged](StorageError::Damaged) in this tick.
-    awaits_repair: bool,
+    awaits_retry: bool,
     storage: Box<dyn Storage>,
 }
 
@@ -103,7 +103,7 @@ impl Log {
             installing: None,
             restoring: restore.is_some().then_some(snapshot),
             restore,
-            awaits_repair: false,
+            awaits_retry: false,
             latest_change,
             // A snapshot contains only committed entries, and so does the state machine. The commit index on disk may be
             // lower, since it need not be durable before an entry is applied.

@@ -1,20 +1,22 @@
 //! The window of appends that were sent to one follower and are not acknowledged yet.
 
 use alloc::collections::VecDeque;
+use core::fmt::Debug;
 
 use crate::types::LogIndex;
 
-/// The appends that were sent and are not acknowledged yet. Their number and their size are limited.
+/// The appends that were sent and are not acknowledged yet. Their number and their size are limited. A follower
+/// limits its forwarded proposals in the same way, with sequence numbers in place of indexes.
 #[derive(Clone, Debug)]
-pub(crate) struct Inflight {
+pub(crate) struct Inflight<Index = LogIndex> {
     /// The last index and the size of each append, oldest first.
-    appends: VecDeque<(LogIndex, usize)>,
+    appends: VecDeque<(Index, usize)>,
     bytes: usize,
     max_appends: usize,
     max_bytes: usize,
 }
 
-impl Inflight {
+impl<Index: Copy + Ord + Debug> Inflight<Index> {
     /// Creates an empty window. It always has room for one append, however large that is.
     pub(crate) fn new(max_appends: usize, max_bytes: usize) -> Self {
         Self { appends: VecDeque::new(), bytes: 0, max_appends, max_bytes }
@@ -41,26 +43,28 @@ impl Inflight {
     }
 
     /// The last entry of the oldest append that is not acknowledged.
-    pub(crate) fn oldest(&self) -> Option<LogIndex> {
+    pub(crate) fn oldest(&self) -> Option<Index> {
         self.appends.front().map(|(last, _)| *last)
     }
 
     /// Records that an append up to `last` was sent.
-    pub(crate) fn push(&mut self, last: LogIndex, bytes: usize) {
+    pub(crate) fn push(&mut self, last: Index, bytes: usize) {
         let newest = self.appends.back().map(|(newest, _)| *newest);
-        debug_assert!(newest < Some(last), "an append up to {last} follows one up to {newest:?}");
+        debug_assert!(newest < Some(last), "an append up to {last:?} follows one up to {newest:?}");
         self.appends.push_back((last, bytes));
         self.bytes += bytes;
     }
 
     /// The follower has acknowledged everything up to `matched`.
-    pub(crate) fn free_to(&mut self, matched: LogIndex) {
+    pub(crate) fn free_to(&mut self, matched: Index) {
         while let Some((_, bytes)) = self.appends.front().copied().filter(|(last, _)| *last <= matched) {
             self.bytes -= bytes;
             self.appends.pop_front();
         }
     }
+}
 
+impl Inflight {
     /// Checks that the appends are those between `matched`, the last entry that the follower has acknowledged, and
     /// `next`, the next one to send.
     pub(super) fn check(&self, matched: LogIndex, next: LogIndex) {

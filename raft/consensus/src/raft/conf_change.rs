@@ -31,8 +31,8 @@ use crate::{
 };
 
 impl Raft {
-    /// Proposes a change on the leader.
-    pub(crate) fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
+    /// Checks that this node may propose a change now.
+    pub(crate) fn check_conf_change(&self) -> Result<(), ConfChangeError> {
         let Role::Leader(leader) = &self.role else {
             return Err(ConfChangeError::NotLeader { leader: self.leader() });
         };
@@ -49,6 +49,12 @@ impl Raft {
         if let Some(to) = leader.transfer_target() {
             return Err(ConfChangeError::TransferringLeadership { to });
         }
+        Ok(())
+    }
+
+    /// Proposes a change on the leader.
+    pub(crate) fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
+        self.check_conf_change()?;
         self.membership.after(change)?;
         let id = self.append_change(change.clone());
         // Two changes that are not applied could be decided by majorities that have no node in common.

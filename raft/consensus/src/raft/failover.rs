@@ -59,9 +59,9 @@ impl RawNode {
     /// Reports that the process of `node` seems to have ended, for example because its connections were closed and new
     /// ones are refused. Report this on every node that notices it, after the last message from `node`.
     ///
-    /// If `node` is the leader, this node [forgets](Self::forget_leader) it, and the outcome of the proposals that it has
-    /// forwarded is [unknown](crate::ForwardOutcome::Unknown). The voters then campaign one after another, the first one at
-    /// once. So a new leader is usually elected after two round trips, instead of an election timeout.
+    /// If `node` is the leader, this node [forgets](Self::forget_leader) it. The voters then campaign one
+    /// after another, the first one at once. So a new leader is usually elected after two round trips, instead
+    /// of an election timeout.
     ///
     /// This is only a hint, and a false one is safe. A leader that is running is replaced only if it is reported as down on a
     /// quorum of the voters. That needs [`pre_vote`](crate::Config::pre_vote) and [`check_quorum`](crate::Config::check_quorum),
@@ -78,7 +78,6 @@ impl Raft {
         }
         debug!(self.logger, "the leader {down} seems to be down -> forget it");
         self.forget_leader();
-        self.forwards.give_up();
         if !(self.config.pre_vote && self.config.check_quorum) {
             return;
         }

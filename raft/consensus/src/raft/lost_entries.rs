@@ -171,10 +171,12 @@ impl Raft {
             lost.since,
             self.term
         );
-        let id = self.forwards.next_id(self.id);
-        lost.marker = Some((id, self.now));
-        let marker = Proposal { kind: EntryKind::Noop, context: id.to_context(), data: bytes::Bytes::new() };
-        self.send(leader, Message::Propose { proposals: vec![marker] });
+        // The marker would overtake them, and the leader would drop them without an answer.
+        self.forwards.refuse_unsent();
+        let mut proposals =
+            vec![Proposal { kind: EntryKind::Noop, ..Proposal::command(bytes::Bytes::new()) }];
+        lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));
+        self.send(leader, Message::Propose { proposals });
     }
 
     /// `entries` are about to be appended, of which the last one has `last_term`. Checks whether the log is complete

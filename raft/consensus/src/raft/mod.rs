@@ -134,7 +134,7 @@ impl Raft {
             // This node may have answered a heartbeat right before it restarted, and a leader's lease may depend on
             // that answer. So it behaves as if it had just heard that leader.
             leader_heard: Tick::default(),
-            forwards: PendingForwards::of_boot(random.random()),
+            forwards: PendingForwards::new(&config, random.random()),
             reads: PendingReads::starting_at(random.random()),
             awaited_transfer: None,
             failover: None,
@@ -218,7 +218,7 @@ impl Raft {
     pub(super) fn tick(&mut self) {
         self.now = self.now + 1;
         self.log.tick();
-        self.forwards.tick(self.now);
+        self.forwards.tick(self.now, self.config.election_ticks);
         self.tick_reads();
         self.tick_awaited_transfer();
         if self.has_lost_entries() {

@@ -176,7 +176,9 @@ impl Raft {
         // this log. That is no reason to remove anything.
         if common.index < last_new {
             let new = if common == previous { entries } else { entries.slice(common.index.next(), last_new) };
-            self.forwards.appended(self.id, &new, self.now, self.config.election_ticks);
+            if self.forwards.are_awaited() {
+                self.forwards.on_appended(&new, self.term, self.now);
+            }
             if self.has_lost_entries() {
                 self.finish_repair(new.last_id().unwrap_or_default().term, &new);
             }
@@ -459,7 +461,7 @@ fn next_append(
     let index = progress.next.previous();
     if latest.as_ref().is_none_or(|batch| batch.previous.index != index) {
         *latest = match batch_after(index, log, config.max_message_bytes) {
-            Err(StorageError::Damaged(_)) => {
+            Err(error) if error.is_temporary() => {
                 // Try again when the follower has answered the next heartbeat.
                 progress.probe_from(progress.next);
                 progress.wait();

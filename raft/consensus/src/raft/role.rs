@@ -152,9 +152,6 @@ impl Raft {
         self.role = Role::Follower { leader };
         self.restart_election_timer();
         self.conclude_transfer();
-        if leader.is_some() {
-            self.forwards.on_new_leader(self.now + self.config.heartbeat_ticks);
-        }
         match leader {
             // This is not tagged as an election, because a node that was restarted learns of the old leader here too.
             Some(leader) => info!(self.logger, # "follow", "{leader} leads term {term} -> follow"),
@@ -266,7 +263,6 @@ impl Raft {
         }));
         self.elections.won += 1;
         self.conclude_transfer();
-        self.forwards.on_new_leader(self.now + self.config.heartbeat_ticks);
         self.restart_election_timer();
         info!(self.logger, # "election", "a quorum voted for this node -> lead term {}", self.term; "last" => %last);
     }

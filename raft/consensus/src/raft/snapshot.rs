@@ -42,10 +42,8 @@ pub(crate) fn snapshot_for(
             progress.on_snapshot_sent(snapshot, now);
             Ok(Some(message))
         }
-        Ok(_) | Err(StorageError::SnapshotTemporarilyUnavailable) => Ok(None),
-        // The process has no file descriptor left to open the snapshot with.
-        #[cfg(feature = "std")]
-        Err(StorageError::Full(_)) => Ok(None),
+        Ok(_) => Ok(None),
+        Err(error) if error.is_temporary() => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -97,6 +95,7 @@ impl Raft {
             debug!(self.logger, "snapshot {last} is ahead of the log -> install it");
             self.membership = snapshot.membership.clone();
             self.log.install(snapshot);
+            self.forwards.on_snapshot();
             self.matched_prefix.truncate_to(last.index);
             debug_assert!(
                 self.log.last_id() == last,

@@ -23,7 +23,7 @@ impl Raft {
         }
         // Requests to the leader do not change terms. They are only valid in the term in which they were made.
         if let Message::Propose { proposals } = message {
-            self.on_propose(from, term, proposals);
+            self.on_propose(from, term, &proposals);
             return Ok(());
         }
         if let Message::ReadIndex { token } = message {
@@ -145,6 +145,7 @@ impl Raft {
             | Message::HeartbeatResponse { .. }
             | Message::CommitNotice { .. }
             | Message::Propose { .. }
+            | Message::ProposeAccepted { .. }
             | Message::ProposeRefused { .. }
             | Message::TransferRequest
             | Message::TimeoutNow
@@ -198,7 +199,10 @@ impl Raft {
             (Message::HeartbeatResponse { echo }, Leader) => self.on_heartbeat_response(from, &echo),
 
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
-                self.forwards.refused(&sequences, is_storage_full);
+                self.on_propose_refused(sequences, is_storage_full);
+            }
+            (Message::ProposeAccepted { sequences, first }, Follower | PreCandidate | Candidate) => {
+                self.on_propose_accepted(sequences, first);
             }
             (Message::ReadIndexResponse { token, index }, Follower) => self.on_read_index_response(&token, index),
             (Message::TransferRequest, Leader) => self.on_transfer_request(from),
@@ -211,7 +215,7 @@ impl Raft {
             | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
             | (Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
             | (Message::TransferRequest, Follower | PreCandidate | Candidate)
-            | (Message::ProposeRefused { .. }, Leader)
+            | (Message::ProposeAccepted { .. } | Message::ProposeRefused { .. }, Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
             // These were handled or refused by `step` already.
             | (Message::Propose { .. }, Follower | PreCandidate | Candidate | Leader)

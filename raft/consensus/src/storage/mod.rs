@@ -130,6 +130,9 @@ impl From<Box<dyn Error + Send + Sync>> for StorageError {
 }
 
 /// Why a call to storage has failed.
+///
+/// One rule holds for all methods. After a [fatal](Self::is_fatal) error, the node must stop. Every other
+/// error promises that nothing has changed, so return it only if the storage can go on as before the call.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -147,6 +150,10 @@ pub enum StorageError {
     /// The snapshot is still being created.
     #[error("the snapshot is not ready yet: ask again later")]
     SnapshotTemporarilyUnavailable,
+    /// A snapshot could not be saved. The log has not changed, and can still be written.
+    #[cfg(feature = "std")]
+    #[error("the snapshot was not saved: {0}")]
+    SnapshotNotSaved(#[source] io::Error),
     /// The disk is full, or the operating system has no file descriptors or memory left. Nothing has changed and
     /// nothing is lost, and the same call can be made again later.
     #[cfg(feature = "std")]
@@ -162,3 +169,20 @@ pub enum StorageError {
 }
 
 crate::debug_as_display!(StorageError);
+
+impl StorageError {
+    /// Whether this is `Io` or `Other`, after which it is unknown what the storage contains.
+    #[must_use]
+    pub const fn is_fatal(&self) -> bool {
+        #[cfg(feature = "std")]
+        if let Self::Io(_) = self {
+            return true;
+        }
+        matches!(self, Self::Other(_))
+    }
+
+    /// Whether the same read may succeed later.
+    pub(crate) const fn is_temporary(&self) -> bool {
+        !self.is_fatal() && !matches!(self, Self::Compacted(_) | Self::Unavailable(_))
+    }
+}

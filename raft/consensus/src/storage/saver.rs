@@ -13,7 +13,9 @@ pub trait SnapshotSaver: Send {
     /// was.
     ///
     /// # Errors
-    /// [`StorageError`], also if `write` fails. Nothing has changed then.
+    /// [`StorageError::Full`], [`StorageError::SnapshotNotSaved`], or any error if `write` has failed. Nothing
+    /// may have changed then, and the node tries again later. Otherwise, a [fatal](StorageError::is_fatal)
+    /// error stops it.
     fn save(
         &self,
         last: EntryId,

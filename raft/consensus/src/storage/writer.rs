@@ -95,6 +95,8 @@ pub trait StorageWriter: Send {
     ///
     /// # Errors
     /// [`StorageError::Compacted`] if storage already has this snapshot or a later one, such as one that has just come from the
-    /// leader. Another [`StorageError`] if the log does not have the snapshot's last entry. The log has not changed then.
+    /// leader, and [`StorageError::Full`] if there is no room. Nothing has changed then. It is an error too if
+    /// the log does not have the snapshot's last entry. After a [fatal](StorageError::is_fatal) one, stop the
+    /// node, and write nothing more.
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError>;
 }

@@ -51,6 +51,9 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
             sequences: unpacked(&wire.context)?,
             is_storage_full: wire.reject_hint == 1,
         },
+        Type::Propose if wire.entries.is_empty() && wire.index > 0 => {
+            Message::ProposeAccepted { sequences: unpacked(&wire.context)?, first: index }
+        }
         Type::Propose => {
             let proposals: Result<Vec<_>, _> = wire.entries.into_iter().map(proposal).collect();
             Message::Propose { proposals: proposals? }

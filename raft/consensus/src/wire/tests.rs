@@ -120,6 +120,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         bytes().prop_map(|echo| Message::HeartbeatResponse { echo }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
         prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
+        (prop::collection::vec(any::<u64>(), 0..4), 1..u64::MAX)
+            .prop_map(|(sequences, first)| Message::ProposeAccepted { sequences, first: LogIndex(first) }),
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(
             |(sequences, is_storage_full)| { Message::ProposeRefused { sequences, is_storage_full } }
         ),

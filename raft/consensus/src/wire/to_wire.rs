@@ -59,6 +59,9 @@ fn body(message: &Message) -> proto::Message {
         Message::Propose { proposals } => {
             proto::Message { entries: proposals.iter().map(proposal).collect(), ..of_type(Type::Propose) }
         }
+        Message::ProposeAccepted { sequences, first } => {
+            proto::Message { index: first.0, context: packed(sequences), ..of_type(Type::Propose) }
+        }
         Message::ProposeRefused { sequences, is_storage_full } => proto::Message {
             reject: true,
             reject_hint: u64::from(*is_storage_full),

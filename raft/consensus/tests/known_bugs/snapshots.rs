@@ -241,6 +241,24 @@ fn d10_snapshot_covers_a_waiting_proposal() {
     assert_eq!(outcomes, [ForwardOutcome::Unknown]);
 }
 
+/// The follower has not seen its proposal before the entries of a later leader, but that proves nothing.
+#[test]
+fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_refused() {
+    let mut cluster = forgetful();
+    cluster.elect(1);
+    cluster.propose(3, "from n3");
+    cluster.deliver(|m| kind(m) == "propose");
+    cluster.isolate(3);
+    cluster.settle();
+    cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
+    cluster.settle();
+    cluster.compact(2);
+    cluster.heal();
+    cluster.pass(3);
+    assert_eq!(cluster.committed(3), 3);
+    assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
+}
+
 /// D13: A leader was replaced and then elected again while a snapshot that it had sent was still in transit. It
 /// confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the new term.
 /// <https://github.com/scylladb/scylladb/issues/29092>

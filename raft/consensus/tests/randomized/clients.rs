@@ -17,6 +17,9 @@ pub(crate) struct Clients {
     forwarded: BTreeMap<(NodeId, ForwardId), u64>,
     /// Never to be seen in any log.
     refused: BTreeSet<u64>,
+    /// Never to be committed. An earlier leader may have appended them.
+    superseded: BTreeSet<u64>,
+    committed: BTreeSet<u64>,
     /// Where each proposal was seen in a log.
     seen: BTreeMap<u64, EntryId>,
 }
@@ -64,6 +67,10 @@ impl Clients {
     /// A node's clients are told something.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
         ready.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.on_entry(entry));
+        for number in ready.committed_entries.iter().flatten().filter_map(number_of) {
+            assert!(!self.superseded.contains(&number), "proposal {number} was refused, and is committed");
+            self.committed.insert(number);
+        }
         for forward in &ready.forwards {
             let Some(number) = self.forwarded.remove(&(node, forward.id)) else {
                 panic!("{:?} ends, but was not begun, or ended before", forward.id)
@@ -73,7 +80,12 @@ impl Clients {
                     assert_eq!(self.seen.get(&number), Some(&id), "proposal {number} is elsewhere");
                     counts.count("forwards appended");
                 }
-                ForwardOutcome::Refused | ForwardOutcome::StorageFull => {
+                ForwardOutcome::Refused => {
+                    assert!(!self.committed.contains(&number), "proposal {number} is committed, and refused");
+                    self.superseded.insert(number);
+                    counts.count("forwards refused");
+                }
+                ForwardOutcome::StorageFull => {
                     assert_eq!(self.seen.get(&number), None, "proposal {number} was refused, and appended");
                     self.refused.insert(number);
                     counts.count("forwards refused");

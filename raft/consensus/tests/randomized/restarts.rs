@@ -35,11 +35,13 @@ impl World {
     pub(crate) fn restart(&mut self, at: usize) {
         let (way, node) = (self.dice(4), &mut self.nodes[at]);
         let snapshot = node.disk().snapshot().unwrap();
+        // Without a snapshot, the first two ways would be the same.
+        let way = if way == 1 && snapshot.is_none() { 2 } else { way };
         if way < 2 {
             node.machine = Machine::default();
         }
         let what = match (way, &snapshot) {
-            (0 | 1, None) => "restarts: empty, no snapshot",
+            (0, None) => "restarts: empty, no snapshot",
             (0, Some(_)) => "restarts: empty, the core hands out the snapshot",
             (1, Some(snapshot)) => {
                 node.machine.restore(snapshot);

@@ -158,7 +158,13 @@ impl SnapshotSaver for DiskSaver {
         write: WriteSnapshotFn,
     ) -> Result<Snapshot, StorageError> {
         self.0.shared.check()?;
-        self.0.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
-        self.0.open_snapshot(last).map_err(OpenError::into_retryable)
+        let saved = self.0.save_snapshot(last, &membership, write).and_then(|()| self.0.open_snapshot(last));
+        saved.map_err(|error| {
+            if self.0.shared.has_failed() || error.is_exhausted() {
+                error.into_retryable()
+            } else {
+                StorageError::SnapshotNotSaved(error.into_io())
+            }
+        })
     }
 }

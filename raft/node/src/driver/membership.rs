@@ -9,8 +9,8 @@ use slog::info;
 use super::context::Context;
 use crate::{
     consensus::{
-        AppliedConfChange, ConfChange, ConfChangeError, EntryId, LogIndex, Membership, RawNode, Ready,
-        StateRole,
+        AppliedConfChange, ConfChange, ConfChangeError, EntryId, LogIndex, Membership, RawNode, Read, ReadId,
+        ReadOutcome, Ready, StateRole,
     },
     request::{
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct MembershipChange {
     /// The membership from which the change was planned. It is refused if that is not the active one any more.
     pub(crate) planned_from: Option<Membership>,
-    /// `None` only waits until the active membership is settled.
+    /// `None` only confirms that the active membership is the latest one, and waits until it is settled.
     pub(crate) change: Option<ConfChange>,
     pub(crate) completion: Completion<Membership>,
 }
@@ -35,6 +35,9 @@ pub(crate) struct MembershipChanges {
 }
 
 enum Stage {
+    /// Nothing had to be changed as of the entry at `index`. A quorum must confirm that no later leader
+    /// could have made a change.
+    Verifying { read: ReadId, membership: Membership, index: LogIndex },
     /// The change is in the log.
     InLog(EntryId),
     /// The joint configuration of the change is active. The leader leaves it by itself.
@@ -67,7 +70,11 @@ impl MembershipChanges {
                 return completion.complete(Outcome::refused(reason, leader));
             }
             Some(change) => raw.propose_conf_change(&change).map(Stage::InLog),
-            None => Ok(Stage::after(membership, dispatched, 0)),
+            None => match raw.check_conf_change().map(|()| raw.verify_leader()) {
+                Ok(Ok(read)) => Ok(Stage::Verifying { read, membership, index: dispatched }),
+                Ok(Err(_)) => return completion.complete(Outcome::refused(RefusalReason::Busy, leader)),
+                Err(error) => Err(error),
+            },
         };
         match stage {
             Ok(stage) => {
@@ -91,7 +98,15 @@ impl MembershipChanges {
                     }
                     for (stage, ..) in &mut self.pending {
                         if is_own(stage) || matches!(stage, Stage::Leaving) {
-                            *stage = Stage::after(membership.clone(), id.index, ready.number);
+                            *stage = if membership.voters.is_joint() && membership.auto_leave {
+                                Stage::Leaving
+                            } else {
+                                Stage::Active {
+                                    membership: membership.clone(),
+                                    index: id.index,
+                                    ready: ready.number,
+                                }
+                            };
                         }
                     }
                 }
@@ -111,6 +126,18 @@ impl MembershipChanges {
         }
     }
 
+    /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
+    pub(crate) fn on_read(&mut self, Read { id, outcome }: Read) {
+        for (stage, ..) in &mut self.pending {
+            if let Stage::Verifying { read, membership, index } = stage
+                && *read == id
+                && outcome != ReadOutcome::Lost
+            {
+                *stage = Stage::Active { membership: membership.clone(), index: *index, ready: 0 };
+            }
+        }
+    }
+
     /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is durable.
     pub(crate) fn settle(&mut self, raw: &RawNode, applied: LogIndex, persisted: u64) {
         self.end(|stage, _| match stage {
@@ -121,7 +148,7 @@ impl MembershipChanges {
                 // Only the leader learns whether a change is settled.
                 (raw.role() != StateRole::Leader).then_some(Outcome::Unknown(UnknownReason::LeadershipLost))
             }
-            Stage::Active { .. } | Stage::InLog(_) | Stage::Leaving => None,
+            Stage::Active { .. } | Stage::Verifying { .. } | Stage::InLog(_) | Stage::Leaving => None,
         });
     }
 
@@ -141,15 +168,5 @@ impl MembershipChanges {
 
     pub(super) const fn is_idle(&self) -> bool {
         self.pending.is_empty()
-    }
-}
-
-impl Stage {
-    fn after(membership: Membership, index: LogIndex, ready: u64) -> Self {
-        if membership.voters.is_joint() && membership.auto_leave {
-            Self::Leaving
-        } else {
-            Self::Active { membership, index, ready }
-        }
     }
 }

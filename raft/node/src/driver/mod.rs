@@ -16,7 +16,7 @@ pub(crate) mod snapshots;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use self::{
     contacts::Contacts,
@@ -37,7 +37,7 @@ use self::{
 };
 use super::{
     applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
-    error::StartError,
+    error::{StartError, StopReason},
     options::Options,
     status::NodeStatus,
 };
@@ -73,6 +73,8 @@ pub(crate) struct Driver {
     pub(super) guards: GuardIssuer,
     /// `None` unless the state machine [measures time](Machine::log_clock).
     pub(super) log_clock: Option<LogClock>,
+    /// See [`StreamingStorage::failure`].
+    pub(super) read_failure: Arc<OnceLock<StopReason>>,
 }
 
 impl Driver {
@@ -98,7 +100,13 @@ impl Driver {
         let recovered = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
         let superseded = (recovered.index > snapshot_index).then_some(snapshot_index);
         let (seed, copies) = (config.seed, StreamedSnapshots::default());
-        let streaming = StreamingStorage { storage: storage.reader(), copies: copies.clone(), superseded };
+        let read_failure = Arc::default();
+        let streaming = StreamingStorage {
+            storage: storage.reader(),
+            copies: copies.clone(),
+            superseded,
+            failure: Arc::clone(&read_failure),
+        };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
         let index = raw.status().applied;
         let applied = EntryId { term: log.term(index)?, index };
@@ -120,6 +128,7 @@ impl Driver {
             contacts: Contacts::default(),
             guards,
             log_clock,
+            read_failure,
             raw,
             context,
         };
@@ -132,6 +141,7 @@ impl Driver {
         self.proposals.on_tick(context);
         self.reads.on_tick(raw, &self.dispatch, context.now());
         self.membership.on_tick(context.now());
+        self.transfers.on_tick(context.now());
         self.snapshots.compaction.on_tick();
         self.snapshots.copies.on_tick();
         context.check_conditions(raw, &self.contacts);

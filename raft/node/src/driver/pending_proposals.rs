@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    consensus::{Entry, EntryId, Forward, ForwardId, ForwardOutcome, Leadership, NodeId, Term},
+    consensus::{Entry, EntryId, Forward, ForwardId, ForwardOutcome, Leadership, NodeId},
     request::{
         batch::Waiter,
         outcome::{Outcome, RefusalReason, UnknownReason},
@@ -23,8 +23,7 @@ pub(crate) struct PendingProposals {
     in_log: VecDeque<PendingProposal>,
     /// The total number of entries in `in_log`.
     entries_awaited: usize,
-    /// Each client with the term of the leader to which its proposal was forwarded.
-    forwarded: BTreeMap<ForwardId, (Term, Waiter)>,
+    forwarded: BTreeMap<ForwardId, Waiter>,
     /// The last entry that is known to be committed, either by itself or as part of a snapshot.
     committed: EntryId,
     /// The tick in which `committed` was last updated.
@@ -128,17 +127,17 @@ impl PendingProposals {
     }
 
     /// Adds a client that waits for forwarded proposals: for `first`, and for those after it if `client` waits for
-    /// more than one request. The leader of `term` answers each of them separately.
-    pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, term: Term, mut client: Waiter) {
+    /// more than one request. The core reports each of them separately.
+    pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: Waiter) {
         for n in 0..client.count() {
-            let replaced = self.forwarded.insert(first.nth(n), (term, client.split_front(1)));
+            let replaced = self.forwarded.insert(first.nth(n), client.split_front(1));
             debug_assert!(replaced.is_none(), "each forwarded proposal has its own id");
         }
     }
 
     /// Handles the leader's answer to a forwarded proposal.
     pub(crate) fn on_forward(&mut self, forward: Forward, leader: Option<NodeId>, now: u64) {
-        let Some((_, client)) = self.forwarded.remove(&forward.id) else { return };
+        let Some(client) = self.forwarded.remove(&forward.id) else { return };
         let outcome = match forward.outcome {
             ForwardOutcome::Appended(id) => return self.wait_for_entries(id, client, now),
             ForwardOutcome::Refused => Outcome::refused(RefusalReason::RefusedByLeader, leader),
@@ -199,10 +198,6 @@ impl PendingProposals {
     fn settle(&mut self, leader: Option<NodeId>) {
         let committed = self.committed;
         self.replace_each(|waiter| waiter.settle(committed, leader));
-        // A proposal that was forwarded to an earlier leader cannot follow `committed` in the log, so waiting is in vain.
-        while let Some(first) = self.forwarded.first_entry().filter(|first| first.get().0 < committed.term) {
-            first.remove().1.fail(Outcome::Unknown(UnknownReason::ForwardUnanswered));
-        }
     }
 
     /// Replaces each waiter with the result of `replace`.

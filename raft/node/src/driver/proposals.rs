@@ -12,7 +12,7 @@ use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::Pe
 use crate::{
     applier::machine::Check,
     consensus::{
-        Entries, EntryId, EntryKind, Envelope, ForwardId, LogIndex, Message, ProposeError, Proposed, RawNode,
+        self, Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode,
         StateRole, Term,
     },
     health::event,
@@ -121,9 +121,7 @@ impl Proposals {
         waiter.mark_in_doubt();
         match proposed {
             Ok(Some(Proposed::Appended(first))) => self.pending.wait_for_entries(first, waiter, now),
-            Ok(Some(Proposed::Forwarded(first))) => {
-                self.pending.wait_for_forwards(first, raw.hard_state().term, waiter);
-            }
+            Ok(Some(Proposed::Forwarded(first))) => self.pending.wait_for_forwards(first, waiter),
             Ok(None) => debug_assert!(false, "a proposal has at least one command"),
             Err(error) => waiter.fail(Outcome::Refused(Refusal::of_proposal(error, raw.leader()))),
         }
@@ -189,7 +187,7 @@ impl Proposals {
     }
 
     /// Removes forwarded commands that the state machine [does not know](crate::StateMachine::check) from a message, so
-    /// that they never get into the log. Returns the refusal for the follower.
+    /// that they never get into the log, together with the rest of their batches. Returns the refusal for the follower.
     pub(crate) fn remove_unknown(
         &mut self,
         envelope: &mut Envelope,
@@ -197,12 +195,14 @@ impl Proposals {
         context: &Context,
     ) -> Option<Envelope> {
         let Message::Propose { proposals } = &mut envelope.message else { return None };
-        let (from, mut sequences) = (envelope.from, Vec::new());
-        proposals.retain(|proposal| {
-            if proposal.kind != EntryKind::Normal {
-                return true;
-            }
-            let Err(error) = (self.check)(&proposal.data) else { return true };
+        let from = envelope.from;
+        let mut sequences = Vec::new();
+        for batch in consensus::Proposal::batches(&std::mem::take(proposals)) {
+            let mut commands = batch.iter().filter(|proposal| proposal.kind == EntryKind::Normal);
+            let Err(error) = commands.try_for_each(|command| (self.check)(&command.data)) else {
+                proposals.extend_from_slice(batch);
+                continue;
+            };
             self.unknown += 1;
             event!(
                 context.conditions,
@@ -210,10 +210,8 @@ impl Proposals {
                 "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer version";
                 "refused" => self.unknown
             );
-            let id = ForwardId::from_context(&proposal.context).filter(|id| id.origin == from);
-            sequences.extend(id.map(|id| id.sequence));
-            false
-        });
+            sequences.extend(batch.iter().filter_map(|proposal| Some(proposal.forward_id()?.sequence)));
+        }
         // Only the leader of that term may answer. Another node may have led that term before it was restarted with
         // this version, and may have accepted another copy of the same command. Then a refusal would be wrong.
         let term = raw.hard_state().term;

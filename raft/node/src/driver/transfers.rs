@@ -4,7 +4,9 @@ use slog::{debug, info, warn};
 
 use super::{contacts::Contacts, context::Context};
 use crate::{
-    consensus::{NodeId, RawNode, StateRole, Transfer, TransferError, TransferOutcome},
+    consensus::{
+        NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError, TransferOutcome,
+    },
     request::{
         outcome::{Outcome, Refusal, RefusalReason},
         ticket::Completion,
@@ -15,6 +17,9 @@ use crate::{
 pub(crate) struct Transfers {
     /// The clients that wait for a transfer to a node, oldest first.
     requested: Vec<(NodeId, Completion<()>)>,
+    /// The clients whose target seems to lead already, each with the read that must confirm this, and the
+    /// last tick in which it waits.
+    verifying: Vec<(ReadId, Completion<()>, u64)>,
     /// The number of hand-overs that this node has tried.
     attempts: usize,
     /// If the node is stopping: the tick in which it stops at the latest.
@@ -48,7 +53,10 @@ impl Transfers {
             if leads && raw.transfer_leader(to).is_ok() {
                 debug!(context.logger(), "asked to stay the leader -> cancel the transfer of leadership");
             }
-            return completion.complete(Outcome::Applied(()));
+            return match raw.read_index() {
+                Ok(read) => self.verifying.push((read, completion, context.now() + context.election_ticks)),
+                Err(_) => completion.complete(Outcome::refused(RefusalReason::Busy, leader)),
+            };
         }
         // A follower could forward the request to the leader, but would never learn the result. So it refuses.
         match if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) } {
@@ -57,6 +65,22 @@ impl Transfers {
                 self.requested.push((to, completion));
             }
             Err(error) => completion.complete(Outcome::Refused(Refusal::of_transfer(error, leader))),
+        }
+    }
+
+    /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
+    pub(crate) fn on_read(&mut self, Read { id, outcome }: Read) {
+        if outcome != ReadOutcome::Lost {
+            for (_, completion, _) in self.verifying.extract_if(.., |(read, ..)| *read == id) {
+                completion.complete(Outcome::Applied(()));
+            }
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, now: u64) {
+        for (_, completion, _) in self.verifying.extract_if(.., |(.., deadline)| now > *deadline) {
+            completion
+                .complete(Outcome::refused(RefusalReason::NotTransferred(TransferOutcome::TimedOut), None));
         }
     }
 
@@ -130,6 +154,6 @@ impl Transfers {
     }
 
     pub(super) const fn is_idle(&self) -> bool {
-        self.requested.is_empty() && !self.is_stopping()
+        self.requested.is_empty() && self.verifying.is_empty() && !self.is_stopping()
     }
 }

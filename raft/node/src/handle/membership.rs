@@ -128,8 +128,7 @@ impl<S> Handle<S> {
             let status = self.status();
             let (core, now) = (&status.core, status.counters.ticks);
             let (last, since) = *round.get_or_insert((core.last_index, now));
-            match core.progress.iter().find(|(node, _)| *node == learner).filter(|_| status.stopped.is_none())
-            {
+            match core.progress.iter().find(|(node, _)| *node == learner) {
                 Some((_, progress)) if progress.matched < last => thread::sleep(self.shared.tick),
                 Some(_) if now - since >= self.shared.election_ticks => round = None,
                 Some(_) | None => return true,

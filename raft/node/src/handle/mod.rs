@@ -57,7 +57,8 @@ impl<S: StateMachine> Handle<S> {
     ///
     /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the commands or
     /// none. If it loses its leadership after that, it is possible that only the first ones are applied: see
-    /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied).
+    /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards them in one message, and
+    /// refuses them if they are [too large](RefusalReason::TooLarge) for that.
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
@@ -124,7 +125,8 @@ impl<S> Handle<S> {
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
     /// has become the leader. If it has not within an election timeout, the transfer [has
-    /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile.
+    /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile. If `to` leads
+    /// already, any node confirms that with a quorum.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         self.request(|completion| Request::TransferLeader(to, completion))
     }

@@ -42,7 +42,8 @@ pub enum RefusalReason {
     /// leadership are never forwarded.
     #[error("another node is the leader: ask there")]
     NotLeader,
-    /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes).
+    /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On
+    /// a follower, commands that are proposed together count as one.
     #[error("the command has {size} bytes, more than the {max} that max_entry_bytes allows")]
     TooLarge {
         /// Its size as a log entry, in bytes.
@@ -71,9 +72,12 @@ pub enum RefusalReason {
     /// The entry of another leader was committed at the command's index in the log.
     #[error("another leader's entry has replaced it in the log: try again")]
     Overwritten,
-    /// This node forwarded the command, and the leader refused it. The leader may be busy, or run a version that does
-    /// not know the command.
-    #[error("the leader refused it: send fewer commands, or update the leader if it runs an older version")]
+    /// This node forwarded the command, and the leader refused it or was replaced. The leader may be busy, or
+    /// run a version that does not know a command of the batch.
+    #[error(
+        "the leader refused it, or was replaced: try again; if that fails too, send fewer commands, or update \
+         the leader if it runs an older version"
+    )]
     RefusedByLeader,
     /// No leader has confirmed in time that the answer is current
     /// ([`Options::request_timeout`](crate::Options::request_timeout)). Only queries are refused with
@@ -143,8 +147,8 @@ pub enum UnknownReason {
     /// and ask again if necessary.
     #[error("this node lost its leadership meanwhile: check the membership, and ask the new leader")]
     LeadershipLost,
-    /// Only some of the commands that were [proposed together](crate::Handle::propose_all) were applied. The
-    /// others never will be. If they were proposed on the leader, the applied ones are the first ones.
+    /// Only the first of the commands that were [proposed together](crate::Handle::propose_all) were applied. The
+    /// others never will be.
     #[error("only {applied} of the commands were applied, and the others never will be")]
     PartlyApplied {
         /// The number of commands that were applied.

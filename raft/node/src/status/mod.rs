@@ -65,7 +65,8 @@ pub struct NodeStatus {
     /// Why this replica of a `Server` no longer applies commands. `core.applied` then also counts the entries
     /// that it has passed over. At most a tick old.
     pub failure: Option<Arc<Failure>>,
-    /// The reason why the node has stopped, or `None` while it is running.
+    /// The reason why the node has stopped, or `None` while it is running. A node that has stopped is a
+    /// follower without a leader.
     pub stopped: Option<StopReason>,
     pub(crate) conditions: Conditions,
 }

@@ -147,7 +147,7 @@ impl<W: StorageWriter> Writer<W> {
     fn execute(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
         if self.out_of_space.is_none() {
             self.write_all(jobs)?;
-        } else if self.defer_job(jobs) {
+        } else if self.defer_job(jobs)? {
             self.storage.reclaim_space();
             let waiting = std::mem::take(&mut self.waiting);
             self.write_all(waiting.into_iter())?;
@@ -163,7 +163,7 @@ impl<W: StorageWriter> Writer<W> {
         while let Some(job) = jobs.next() {
             self.write(job)?;
             if self.out_of_space.is_some() {
-                self.defer_job(jobs);
+                self.defer_job(jobs)?;
                 break;
             }
         }
@@ -184,7 +184,7 @@ impl<W: StorageWriter> Writer<W> {
             WriteJob::Compact { snapshot, keep, retention_bytes } => {
                 // The entries that the snapshot contains must be durable before the log is compacted.
                 self.make_durable()?;
-                self.compact(*snapshot, keep, retention_bytes);
+                self.compact(*snapshot, keep, retention_bytes)?;
             }
             WriteJob::ReclaimSpace => self.storage.reclaim_space(),
         }
@@ -192,26 +192,28 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     /// Keeps writes until there is room. Returns whether the storage should look for room now.
-    fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> bool {
+    fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<bool, StopReason> {
         let mut should_retry = false;
         for job in jobs {
             match job {
                 WriteJob::Write(_) => self.waiting.push(job),
                 WriteJob::Compact { snapshot, keep, retention_bytes } => {
-                    should_retry |= self.compact(*snapshot, keep, retention_bytes);
+                    should_retry |= self.compact(*snapshot, keep, retention_bytes)?;
                 }
                 WriteJob::ReclaimSpace => should_retry = true,
             }
         }
-        should_retry
+        Ok(should_retry)
     }
 
     /// Installs a snapshot. Returns whether this has succeeded.
-    fn compact(&mut self, snapshot: Snapshot, keep: u64, retention_bytes: u64) -> bool {
+    fn compact(&mut self, snapshot: Snapshot, keep: u64, retention_bytes: u64) -> Result<bool, StopReason> {
         let last = snapshot.last.index;
         self.storage.retain_kept_entries(retention_bytes);
-        let compacted = self.storage.compact(snapshot, keep);
-        self.report.compacted.insert(compacted.map(|()| last)).is_ok()
+        match self.storage.compact(snapshot, keep) {
+            Err(error) if error.is_fatal() => Err(error.into()),
+            compacted => Ok(self.report.compacted.insert(compacted.map(|()| last)).is_ok()),
+        }
     }
 
     /// Makes the staged writes durable, unless the storage is full.

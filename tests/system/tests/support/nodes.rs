@@ -11,11 +11,10 @@ use bytes::Bytes;
 use quorate::{
     GroupId, NodeId,
     consensus::{
-        Config, LogIndex, MemStorage, Ready, Snapshot, SnapshotSaver, StateRole, StorageError, StorageWriter,
-        WriteSnapshotFn,
+        Config, Entries, EntryId, LogIndex, MemStorage, Membership, RaftState, Ready, Snapshot,
+        SnapshotSaver, StateRole, Storage, StorageError, StorageWriter, Term, WriteSnapshotFn,
     },
     internals::env::{
-        random_u64,
         sync::{Condvar, Mutex},
         thread,
     },
@@ -152,7 +151,75 @@ pub(crate) struct Disk<W = MemStorage> {
     pub(crate) gate: Gate,
     inner: W,
     waits_for_device: bool,
-    fault: Arc<Mutex<Option<Fault>>>,
+    faults: Faults,
+}
+
+/// The methods of a storage that can be made to fail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Method {
+    Stage,
+    Sync,
+    Save,
+    Compact,
+    LastIndex,
+    Entries,
+}
+
+#[derive(Clone, Default)]
+struct Faults(Arc<Mutex<Option<(Method, Fault)>>>);
+
+impl Faults {
+    fn check(&self, method: Method) -> Result<(), StorageError> {
+        let fault = *self.0.lock();
+        match fault {
+            Some((failing, fault)) if failing == method => Err(fault()),
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) struct Reader<S>(S, Faults);
+
+impl<S: Storage> Storage for Reader<S> {
+    fn initial_state(&self) -> Result<RaftState, StorageError> {
+        self.0.initial_state()
+    }
+
+    fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
+        self.1.check(Method::Entries)?;
+        self.0.entries(first, last, max_bytes)
+    }
+
+    fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
+        self.0.term(index)
+    }
+
+    fn first_index(&self) -> Result<LogIndex, StorageError> {
+        self.0.first_index()
+    }
+
+    fn last_index(&self) -> Result<LogIndex, StorageError> {
+        self.1.check(Method::LastIndex)?;
+        self.0.last_index()
+    }
+
+    fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        self.0.snapshot()
+    }
+}
+
+struct Saver(Box<dyn SnapshotSaver>, Faults);
+
+impl SnapshotSaver for Saver {
+    fn save(
+        &self,
+        last: EntryId,
+        members: Membership,
+        write: WriteSnapshotFn,
+    ) -> Result<Snapshot, StorageError> {
+        let snapshot = self.0.save(last, members, write)?;
+        self.1.check(Method::Save).map(|()| snapshot)
+    }
 }
 
 type Fault = fn() -> StorageError;
@@ -163,29 +230,38 @@ impl<W: StorageWriter> Disk<W> {
             gate: Gate::default(),
             waits_for_device: inner.waits_for_device(),
             inner,
-            fault: Arc::default(),
+            faults: Faults::default(),
         }
     }
 
     pub(crate) fn fail_with(&self, fault: Fault) {
-        *self.fault.lock() = Some(fault);
+        self.fail_in(Method::Stage, fault);
+    }
+
+    pub(crate) fn fail_in(&self, method: Method, fault: Fault) {
+        *self.faults.0.lock() = Some((method, fault));
+    }
+
+    pub(crate) fn stop_failing(&self) {
+        *self.faults.0.lock() = None;
     }
 }
 
 impl<W: StorageWriter> StorageWriter for Disk<W> {
-    type Reader = W::Reader;
+    type Reader = Reader<W::Reader>;
 
-    fn reader(&self) -> W::Reader {
-        self.inner.reader()
+    fn reader(&self) -> Self::Reader {
+        Reader(self.inner.reader(), self.faults.clone())
     }
 
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
-        let fault = *self.fault.lock();
-        fault.map_or_else(|| self.inner.stage(ready), |fault| Err(fault()))
+        self.faults.check(Method::Stage)?;
+        self.inner.stage(ready)
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.gate.pass();
+        self.faults.check(Method::Sync)?;
         self.inner.sync()
     }
 
@@ -194,10 +270,11 @@ impl<W: StorageWriter> StorageWriter for Disk<W> {
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
-        self.inner.snapshot_saver()
+        Box::new(Saver(self.inner.snapshot_saver(), self.faults.clone()))
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
+        self.faults.check(Method::Compact)?;
         self.inner.compact(snapshot, keep)
     }
 }
@@ -244,7 +321,7 @@ pub(crate) struct Nodes {
     // The nodes come first, so that they stop before their transports.
     running: BTreeMap<NodeId, (Node<Journal>, Journal)>,
     disks: BTreeMap<NodeId, Disk>,
-    /// Each node gets its own id and seed.
+    /// Each node gets its own id and seed, and the same ones after a restart.
     pub(crate) config: Config,
     pub(crate) options: Options,
     /// Whether a writer thread writes the log, and not the main loop.
@@ -305,7 +382,7 @@ impl Nodes {
 
     /// Starts a node with any state machine, and leaves it to the caller.
     pub(crate) fn launch<S: StateMachine>(&self, id: NodeId, state: S) -> Node<S> {
-        let config = Config { id, seed: random_u64(), ..self.config.clone() };
+        let config = Config { id, seed: id.0, ..self.config.clone() };
         let disk = Disk { waits_for_device: self.has_writer, ..self.disks[&id].clone() };
         let (options, group, logger) = (self.options.clone(), self.group, endpoints::quiet_logger());
         if let Some(site) = self.sites.get(&id) {

@@ -1,31 +1,45 @@
-//! Proposals that followers forward to the leader. A follower remembers them until it knows their outcome, and the
-//! leader remembers which ones it has accepted, so that it accepts each of them once.
+//! Proposals that followers forward to the leader. A follower remembers them until it knows their outcome,
+//! and the leader remembers the latest one of each follower, so that it accepts them once and in order.
 
 use alloc::{
-    boxed::Box,
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
 
 use crate::{
+    config::Config,
     entries::Entries,
     entry::{ForwardId, Proposal},
+    progress::Inflight,
     ready::{Forward, ForwardOutcome},
-    types::{NodeId, Tick},
+    types::{NodeId, Term, Tick},
 };
 
 /// The upper half of a sequence number is different each time a node starts. The lower half counts.
 const BOOT_SHIFT: u32 = 32;
 
-/// The proposals that a follower has forwarded, and whose outcome it does not know yet.
-#[derive(Default)]
+/// The proposals that a follower forwards, and whose outcome it does not know yet.
 pub(crate) struct PendingForwards {
-    next_sequence: u64,
-    /// Sequence numbers, oldest first, each with the last tick in which this node waits for the outcome.
-    waiting: VecDeque<(u64, Tick)>,
-    unsent: Vec<Proposal>,
-    origin: Option<NodeId>,
+    next: ForwardId,
+    /// The batches that wait for the next `Ready` or for room in the window, each with its size.
+    unsent: VecDeque<(Vec<Proposal>, usize)>,
+    unsent_bytes: usize,
+    /// The proposals that were sent, oldest first.
+    sent: VecDeque<SentForward>,
+    /// Their messages, by the last sequence number in each. Without this limit, the queues on the way would
+    /// drop some under overload, and their outcomes would be unknown.
+    window: Inflight<u64>,
     ended: Vec<Forward>,
+}
+
+struct SentForward {
+    sequence: u64,
+    /// The only term in which it can be appended.
+    term: Term,
+    /// When its timeout began.
+    since: Tick,
+    /// Whether this node has got a snapshot since, in which it cannot look for the proposal.
+    may_be_in_snapshot: bool,
 }
 
 impl PendingForwards {
@@ -33,87 +47,137 @@ impl PendingForwards {
     const TIMEOUT: u32 = 2;
 
     /// `boot` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
-    pub(crate) fn of_boot(boot: u32) -> Self {
-        Self { next_sequence: u64::from(boot) << BOOT_SHIFT, ..Self::default() }
+    pub(crate) fn new(config: &Config, boot: u32) -> Self {
+        Self {
+            next: ForwardId { origin: config.id, sequence: u64::from(boot) << BOOT_SHIFT },
+            unsent: VecDeque::new(),
+            unsent_bytes: 0,
+            sent: VecDeque::new(),
+            window: Inflight::new(config.max_inflight_messages, config.max_inflight_bytes),
+            ended: Vec::new(),
+        }
     }
 
-    /// Takes a proposal of a client. It is sent to the leader with the next `Ready`.
-    pub(crate) fn begin(
-        &mut self,
-        origin: NodeId,
-        mut proposal: Proposal,
-        now: Tick,
-        election_ticks: u32,
-    ) -> ForwardId {
-        let id = self.next_id(origin);
-        proposal.context = id.to_context();
-        let end = now + election_ticks.saturating_mul(Self::TIMEOUT);
-        // `tick` only looks at the oldest proposals.
-        let before = self.waiting.back().map(|(_, last)| *last);
-        debug_assert!(
-            before <= Some(end),
-            "this node waits until {end:?}, and for earlier proposals until {before:?}"
-        );
-        self.waiting.push_back((id.sequence, end));
-        self.origin = Some(origin);
-        self.unsent.push(proposal);
-        id
+    /// Gives the proposals of a batch consecutive ids, and returns the first one. One number is left out
+    /// after them, which shows the leader where the batch ends.
+    pub(crate) fn assign_ids(&mut self, batch: &mut [Proposal]) -> ForwardId {
+        let first = self.next;
+        self.next = first.nth(batch.len() + 1);
+        for (n, proposal) in batch.iter_mut().enumerate() {
+            proposal.context = first.nth(n).to_context();
+        }
+        first
     }
 
-    /// Returns an id that no other proposal of this node has.
-    pub(crate) fn next_id(&mut self, origin: NodeId) -> ForwardId {
-        let sequence = self.next_sequence;
-        self.next_sequence = self.next_sequence.wrapping_add(1);
-        ForwardId { origin, sequence }
+    /// Queues a batch that has its ids.
+    pub(crate) fn push(&mut self, batch: Vec<Proposal>, bytes: usize) {
+        self.unsent.push_back((batch, bytes));
+        self.unsent_bytes += bytes;
     }
 
-    /// Looks for this node's own proposals among entries that came from the leader. While these keep arriving, later ones do
-    /// not time out: they are probably in the leader's log, and their clients' retries would only make its backlog longer.
+    /// The size of the proposals without an outcome.
+    pub(crate) fn bytes(&self) -> usize {
+        self.unsent_bytes + self.window.bytes()
+    }
+
+    /// Whether a message is due.
     #[inline]
-    pub(crate) fn appended(&mut self, own: NodeId, entries: &Entries, now: Tick, election_ticks: u32) {
-        if self.are_awaited() {
-            self.match_own_entries(own, entries, now + election_ticks.saturating_mul(Self::TIMEOUT));
+    pub(crate) fn can_send(&self) -> bool {
+        !self.unsent.is_empty() && !self.window.is_full()
+    }
+
+    /// Takes the next message for the leader of `term`: whole batches up to `max_bytes`, but at least one.
+    pub(crate) fn take_message(&mut self, max_bytes: usize, term: Term, now: Tick) -> Vec<Proposal> {
+        let mut proposals = Vec::new();
+        let mut bytes = 0;
+        while let Some((batch, size)) = self.unsent.front_mut()
+            && (bytes == 0 || bytes + *size <= max_bytes)
+        {
+            bytes += *size;
+            proposals.append(batch);
+            self.unsent.pop_front();
+        }
+        self.unsent_bytes -= bytes;
+        for ForwardId { sequence, .. } in proposals.iter().filter_map(Proposal::forward_id) {
+            self.sent.push_back(SentForward { sequence, term, since: now, may_be_in_snapshot: false });
+        }
+        if let Some(last) = self.sent.back() {
+            self.window.push(last.sequence, bytes);
+        }
+        proposals
+    }
+
+    /// Refuses the proposals that were not sent, and so cannot be in any log.
+    pub(crate) fn refuse_unsent(&mut self) {
+        self.unsent_bytes = 0;
+        for (batch, _) in self.unsent.drain(..) {
+            for id in batch.iter().filter_map(Proposal::forward_id) {
+                self.ended.push(Forward { id, outcome: ForwardOutcome::Refused });
+            }
         }
     }
 
-    pub(crate) fn refused(&mut self, sequences: &[u64], is_storage_full: bool) {
-        let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
-        for sequence in sequences {
-            self.end(*sequence, outcome);
+    /// Looks for this node's own proposals among new entries from the leader of `term`.
+    pub(crate) fn on_appended(&mut self, entries: &Entries, term: Term, now: Tick) {
+        let own = self.next.origin;
+        let outcomes = entries.iter().filter_map(|entry| {
+            let id = ForwardId::from_context(entry.context()).filter(|id| id.origin == own)?;
+            Some((id.sequence, ForwardOutcome::Appended(entry.id)))
+        });
+        self.on_answers(outcomes, now);
+        // The log of this leader will decide the proposals that were sent to earlier ones.
+        for sent in self.sent.iter_mut().take_while(|sent| sent.term < term) {
+            sent.since = now;
         }
     }
 
-    /// There is a new leader. The last one may be dead, and everything that it had accepted comes with the log of the
-    /// new one. So this node waits only until `end`. That gives the last leader, if it is alive, the time to say that
-    /// it has refused a proposal.
-    pub(crate) fn on_new_leader(&mut self, end: Tick) {
-        self.waiting.iter_mut().for_each(|(_, last)| *last = end.min(*last));
-    }
-
-    /// The leader is down, so it will answer none of the proposals.
-    pub(crate) fn give_up(&mut self) {
-        self.tick(Tick(u64::MAX));
-    }
-
-    pub(crate) fn tick(&mut self, now: Tick) {
-        let is_over = |(_, last): &(u64, Tick)| now > *last;
-        while let Some((sequence, _)) = self.waiting.front().copied().filter(is_over) {
-            self.end(sequence, ForwardOutcome::Unknown);
+    /// Ends the proposals with these sequence numbers. While answers keep arriving, later proposals do not
+    /// time out, because they are probably queued behind these.
+    pub(crate) fn on_answers(&mut self, outcomes: impl Iterator<Item = (u64, ForwardOutcome)>, now: Tick) {
+        let mut later = self.sent.len();
+        for (sequence, outcome) in outcomes {
+            if let Ok(position) = self.sent.binary_search_by_key(&sequence, |sent| sent.sequence) {
+                self.end(position, outcome);
+                later = position;
+            }
+        }
+        for sent in self.sent.range_mut(later..) {
+            sent.since = now;
         }
     }
 
-    /// Whether this node waits for the outcome of any forwarded proposal.
+    /// A snapshot has replaced entries that this node has never seen.
+    pub(crate) fn on_snapshot(&mut self) {
+        for sent in &mut self.sent {
+            sent.may_be_in_snapshot = true;
+        }
+    }
+
+    /// An entry of `term` is committed, so no entry of an earlier term can be committed after it. A proposal
+    /// for such a term that was not among the entries before it will never take effect (§5.4).
+    pub(crate) fn on_committed(&mut self, term: Term) {
+        while let Some(sent) = self.sent.front().filter(|sent| sent.term < term) {
+            let outcome =
+                if sent.may_be_in_snapshot { ForwardOutcome::Unknown } else { ForwardOutcome::Refused };
+            self.end(0, outcome);
+        }
+    }
+
+    pub(crate) fn tick(&mut self, now: Tick, election_ticks: u32) {
+        let timeout = election_ticks.saturating_mul(Self::TIMEOUT);
+        while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
+            // Otherwise, the last batch would wait for one timeout after another.
+            if self.window.is_full() {
+                self.refuse_unsent();
+            }
+            self.end(0, ForwardOutcome::Unknown);
+        }
+    }
+
+    /// Whether this node waits for the outcome of a proposal that it has sent.
+    #[inline]
     pub(crate) fn are_awaited(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    #[inline]
-    pub(crate) fn has_unsent(&self) -> bool {
-        !self.unsent.is_empty()
-    }
-
-    pub(crate) fn take_unsent(&mut self) -> Vec<Proposal> {
-        core::mem::take(&mut self.unsent)
+        !self.sent.is_empty()
     }
 
     #[inline]
@@ -125,45 +189,30 @@ impl PendingForwards {
         ended.append(&mut self.ended);
     }
 
-    fn match_own_entries(&mut self, own: NodeId, entries: &Entries, end: Tick) {
-        let mut latest = None;
-        for entry in entries.iter().filter(|entry| !entry.context().is_empty()) {
-            if let Some(id) = ForwardId::from_context(entry.context()).filter(|id| id.origin == own) {
-                self.end(id.sequence, ForwardOutcome::Appended(entry.id));
-                latest = Some(id.sequence);
-            }
+    fn end(&mut self, position: usize, outcome: ForwardOutcome) {
+        if let Some(SentForward { sequence, .. }) = self.sent.remove(position) {
+            self.window.free_to(sequence);
+            self.ended.push(Forward { id: ForwardId { sequence, ..self.next }, outcome });
         }
-        if let Some(latest) = latest {
-            let later = self.waiting.iter_mut().rev().take_while(|(sequence, _)| *sequence > latest);
-            later.for_each(|(_, last)| *last = end);
-        }
-    }
-
-    fn end(&mut self, sequence: u64, outcome: ForwardOutcome) {
-        // Usually this is the first one.
-        let position = self.waiting.iter().position(|(waiting, _)| *waiting == sequence);
-        let (Some(position), Some(origin)) = (position, self.origin) else { return };
-        self.waiting.remove(position);
-        self.ended.push(Forward { id: ForwardId { origin, sequence }, outcome });
     }
 }
 
-/// The forwarded proposals that a leader has accepted in its term.
+/// The latest batches that a leader has been forwarded in its term.
 #[derive(Default)]
 pub(crate) struct AcceptedForwards {
-    /// One window for each run of a node, because proposals of an earlier run may still arrive.
-    boots: BTreeMap<NodeId, BTreeMap<u64, SequenceWindow>>,
+    /// The highest sequence number of each run of a node. Proposals of an earlier run may still arrive.
+    boots: BTreeMap<NodeId, BTreeMap<u64, u64>>,
 }
 
-/// What a leader does with a forwarded proposal.
+/// What a leader does with a forwarded batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Acceptance {
-    /// It has come for the first time: append it.
+    /// It is later than all others: append it.
     New,
-    /// It may have come before.
-    Seen,
-    /// Its node has started so often in this term that the leader can remember no more runs. The proposal was surely
-    /// not appended before, and never will be.
+    /// It has come before, or a later one has overtaken it.
+    Late,
+    /// Its node has started so often in this term that the leader can remember no more runs. The batch was
+    /// surely not appended before, and never will be.
     TooManyBoots,
 }
 
@@ -174,85 +223,24 @@ impl AcceptedForwards {
     /// and would be taken for a new one.
     const BOOTS_MAX: usize = 10_000;
 
-    /// Returns whether `id` is new, and remembers it.
+    /// Returns whether the batch that begins with `id` is new, and remembers it.
     pub(crate) fn take(&mut self, id: ForwardId) -> Acceptance {
         let boots = self.boots.entry(id.origin).or_default();
         let boot = id.sequence >> BOOT_SHIFT;
-        if let Some(window) = boots.get_mut(&boot) {
-            return if window.is_new(id.sequence) { Acceptance::New } else { Acceptance::Seen };
-        }
-        if boots.len() >= Self::BOOTS_MAX {
-            return Acceptance::TooManyBoots;
-        }
-        // The node has most likely started again, and its earlier runs are over. For these, it is enough to remember
-        // the highest number.
-        boots.values_mut().for_each(SequenceWindow::forget_gaps);
-        boots.insert(boot, SequenceWindow::at(id.sequence));
-        debug_assert!(boots.len() <= Self::BOOTS_MAX, "{} runs of {} are remembered", boots.len(), id.origin);
-        Acceptance::New
-    }
-}
-
-/// Remembers which of the latest sequence numbers were seen.
-///
-/// A number far below the highest one belongs to a message that is so late that its sender has given it up.
-struct SequenceWindow {
-    highest: u64,
-    /// One bit for each number, at `number % SIZE`. If this is `None`, all numbers up to the highest count as seen.
-    seen: Option<Box<[u64; Self::WORDS]>>,
-}
-
-impl SequenceWindow {
-    const WORDS: usize = 64;
-    const SIZE: u64 = 64 * 64;
-
-    fn at(sequence: u64) -> Self {
-        let mut seen = Box::new([0; Self::WORDS]);
-        let (word, bit) = Self::slot(sequence);
-        seen[word] |= bit;
-        Self { highest: sequence, seen: Some(seen) }
-    }
-
-    fn slot(sequence: u64) -> (usize, u64) {
-        let word = usize::from((sequence / 64 % 64).to_le_bytes()[0]);
-        (word, 1 << (sequence % 64))
-    }
-
-    /// From now on, all numbers up to the highest count as seen. That needs no memory.
-    fn forget_gaps(&mut self) {
-        self.seen = None;
-    }
-
-    fn is_new(&mut self, sequence: u64) -> bool {
-        let ahead = sequence.wrapping_sub(self.highest);
-        let is_ahead = ahead != 0 && ahead < u64::MAX / 2;
-        let is_far_below = self.highest.wrapping_sub(sequence) >= Self::SIZE;
-        if !is_ahead && (self.seen.is_none() || is_far_below) {
-            return false;
-        }
-        let seen = self.seen.get_or_insert_with(|| Box::new([u64::MAX; Self::WORDS]));
-        if is_ahead {
-            // The window moves up. The numbers that enter it were not seen yet.
-            for entering in 1..=ahead.min(Self::SIZE) {
-                let (word, bit) = Self::slot(sequence.wrapping_sub(entering - 1));
-                seen[word] &= !bit;
+        match boots.get(&boot) {
+            Some(highest) if id.sequence <= *highest => Acceptance::Late,
+            None if boots.len() >= Self::BOOTS_MAX => Acceptance::TooManyBoots,
+            Some(_) | None => {
+                boots.insert(boot, id.sequence);
+                Acceptance::New
             }
-            self.highest = sequence;
         }
-        let (word, bit) = Self::slot(sequence);
-        let is_new = seen[word] & bit == 0;
-        debug_assert!(
-            is_new || !is_ahead,
-            "{sequence} is above all numbers that were seen, and counts as seen"
-        );
-        seen[word] |= bit;
-        is_new
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
+    use alloc::vec;
 
     use proptest::prelude::*;
 
@@ -263,69 +251,57 @@ mod tests {
         ForwardId { origin: NodeId(3), sequence: (boot << BOOT_SHIFT) + count }
     }
 
+    fn queue(pending: &mut PendingForwards) -> ForwardId {
+        let mut batch = vec![Proposal::command("x".into())];
+        let id = pending.assign_ids(&mut batch);
+        pending.push(batch, 1);
+        id
+    }
+
+    fn ended_at(pending: &mut PendingForwards, now: u64) -> Vec<(ForwardId, ForwardOutcome)> {
+        pending.tick(Tick(now), 10);
+        pending.ended.drain(..).map(|forward| (forward.id, forward.outcome)).collect()
+    }
+
     proptest! {
         #[test]
-        fn i2_duplicate_proposal_is_detected(start in any::<u64>(), steps in prop::collection::vec(0_u64..300, 1..200)) {
-            let mut window = SequenceWindow::at(start);
-            let mut seen = HashSet::from([start]);
-            for step in steps {
-                let sequence = start.wrapping_add(step);
-                prop_assert_eq!(window.is_new(sequence), seen.insert(sequence));
-            }
-        }
-
-        #[test]
-        fn i2_proposal_is_accepted_once_across_follower_restarts(
+        fn i2_proposals_of_each_run_are_accepted_once_and_in_order(
             ids in prop::collection::vec((0_u64..4, 0_u64..50), 1..300)
         ) {
             let mut accepted = AcceptedForwards::default();
-            let mut taken = HashSet::new();
-            for (boot, count) in ids {
-                let id = of_boot(boot, count);
-                if accepted.take(id) == Acceptance::New {
-                    prop_assert!(taken.insert(id), "{id:?} is taken twice");
-                }
+            for (n, &(boot, count)) in ids.iter().enumerate() {
+                let is_latest = ids[..n].iter().all(|earlier| earlier.0 != boot || earlier.1 < count);
+                prop_assert_eq!(accepted.take(of_boot(boot, count)) == Acceptance::New, is_latest);
             }
         }
     }
 
     #[test]
     fn a_proposal_does_not_time_out_while_earlier_ones_arrive() {
-        let (own, at, mut pending) =
-            (NodeId(3), |ticks: u32| Tick::default() + ticks, PendingForwards::of_boot(1));
-        let [lost, slow, last] =
-            [(); 3].map(|()| pending.begin(own, Proposal::command("x".into()), at(0), 10));
+        let mut pending = PendingForwards::new(&Config::new(NodeId(3), 0), 1);
+        let [lost, slow, last] = [(); 3].map(|()| queue(&mut pending));
         let id = EntryId::new(1, 1);
-        let entry = pending.take_unsent().remove(1).into_entry(id);
-        pending.appended(own, &Entries::try_from(alloc::vec![entry]).unwrap(), at(15), 10);
-        let ended = [35, 36].map(|now| {
-            let mut ended = Vec::new();
-            pending.tick(at(now));
-            pending.take_ended(&mut ended);
-            ended.into_iter().map(|forward| (forward.id, forward.outcome)).collect::<Vec<_>>()
-        });
-        assert_eq!(ended[0], [(slow, ForwardOutcome::Appended(id)), (lost, ForwardOutcome::Unknown)]);
-        assert_eq!(ended[1], [(last, ForwardOutcome::Unknown)]);
+        let entry = pending.take_message(3, Term(1), Tick(0)).remove(1).into_entry(id);
+        pending.on_appended(&Entries::try_from(vec![entry]).unwrap(), Term(1), Tick(15));
+        assert_eq!(
+            ended_at(&mut pending, 35),
+            [(slow, ForwardOutcome::Appended(id)), (lost, ForwardOutcome::Unknown)]
+        );
+        assert_eq!(ended_at(&mut pending, 36), [(last, ForwardOutcome::Unknown)]);
     }
 
     #[test]
-    fn sequence_number_below_the_window_counts_as_seen() {
-        let mut window = SequenceWindow::at(10_000);
-        assert!(!window.is_new(10_000 - SequenceWindow::SIZE));
-        assert!(window.is_new(10_001 - SequenceWindow::SIZE));
-        assert!(window.is_new(50_000));
-        assert!(!window.is_new(10_001));
-    }
-
-    #[test]
-    fn i2_new_proposals_of_an_earlier_boot_are_still_accepted() {
-        let mut accepted = AcceptedForwards::default();
-        accepted.take(of_boot(7, 5));
-        accepted.take(of_boot(8, 0));
-        assert_eq!(accepted.take(of_boot(7, 4)), Acceptance::Seen, "it cannot be told from one that was");
-        assert_eq!(accepted.take(of_boot(7, 9)), Acceptance::New);
-        assert_eq!(accepted.take(of_boot(7, 8)), Acceptance::New);
-        assert_eq!(accepted.take(of_boot(7, 3)), Acceptance::Seen);
+    fn proposal_behind_a_full_window_is_refused_when_the_leader_is_silent() {
+        let config = Config { max_inflight_messages: 1, ..Config::new(NodeId(3), 0) };
+        let mut pending = PendingForwards::new(&config, 1);
+        let [sent, held] = [(); 2].map(|()| queue(&mut pending));
+        pending.take_message(1, Term(1), Tick(0));
+        assert!(!pending.can_send());
+        assert_eq!(
+            ended_at(&mut pending, 21),
+            [(held, ForwardOutcome::Refused), (sent, ForwardOutcome::Unknown)]
+        );
+        assert_eq!(pending.bytes(), 0);
     }
 
     #[test]
@@ -333,15 +309,9 @@ mod tests {
         let mut accepted = AcceptedForwards::default();
         let max = AcceptedForwards::BOOTS_MAX as u64;
         assert!((0..max).all(|boot| accepted.take(of_boot(boot, 0)) == Acceptance::New));
-        let boots = &accepted.boots[&NodeId(3)];
-        assert_eq!(
-            boots.values().filter(|window| window.seen.is_some()).count(),
-            1,
-            "only the latest is large"
-        );
         assert_eq!(accepted.take(of_boot(max, 0)), Acceptance::TooManyBoots);
         assert_eq!(accepted.boots[&NodeId(3)].len(), AcceptedForwards::BOOTS_MAX);
-        assert_eq!(accepted.take(of_boot(0, 0)), Acceptance::Seen, "and none of them is forgotten");
+        assert_eq!(accepted.take(of_boot(0, 0)), Acceptance::Late, "and none of them is forgotten");
         let other = ForwardId { origin: NodeId(2), ..of_boot(max, 0) };
         assert_eq!(accepted.take(other), Acceptance::New, "nobody else pays for it");
     }

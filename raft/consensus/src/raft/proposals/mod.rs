@@ -1,23 +1,25 @@
 //! Proposals: the leader appends them as long as there is room, and followers forward them to the leader.
 //!
-//! A forwarded proposal has a [`ForwardId`] in its context. It is valid for one leader in one term, and that leader
-//! accepts each id once. So a proposal that the network duplicates or delays is appended once at most. The follower
-//! recognizes its proposal by the id when it comes back in the leader's log.
+//! A forwarded proposal has a [`ForwardId`](crate::ForwardId) in its context. It is valid for one leader in
+//! one term, and that leader accepts only ids that are later than all earlier ones. So the network can neither
+//! duplicate nor reorder proposals. A **batch**, the commands that were proposed together, travels in one
+//! message, and is accepted as a whole. The follower recognizes its proposals when they come back in the log.
 
 pub(crate) mod forwards;
 
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 
 use bytes::Bytes;
 use slog::debug;
 
 use super::{Raft, role::Role};
 use crate::{
-    entry::{Entry, EntryKind, ForwardId, Proposal},
+    entry::{Entry, EntryKind, Proposal},
     error::ProposeError,
     message::Message,
-    ready::Proposed,
-    types::{EntryId, NodeId, Term},
+    ready::{ForwardOutcome, Proposed},
+    storage::StorageError,
+    types::{EntryId, LogIndex, NodeId, Term},
 };
 use forwards::Acceptance;
 
@@ -25,7 +27,7 @@ impl Raft {
     /// Appends a client's proposal if this node leads, and forwards it to the leader otherwise.
     pub(crate) fn propose(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         self.require_size(proposal.size())?;
-        if self.is_leader() { self.append_proposal(proposal) } else { self.forward_to_leader(proposal) }
+        if self.is_leader() { self.append_proposal(proposal) } else { self.forward_to_leader(vec![proposal]) }
     }
 
     /// Does the same for several commands: either all of them are accepted, or none. Returns the result for the first
@@ -33,30 +35,37 @@ impl Raft {
     pub(crate) fn propose_all(&mut self, commands: Vec<Bytes>) -> Result<Option<Proposed>, ProposeError> {
         let sizes = commands.iter().map(Entry::size_of_command);
         self.require_size(sizes.clone().max().unwrap_or_default())?;
-        let is_leader = self.is_leader();
-        if is_leader {
-            self.reserve_uncommitted_bytes(sizes.sum())?;
+        if commands.is_empty() {
+            return Ok(None);
         }
-        let mut first = None;
-        for (n, proposal) in commands.into_iter().map(Proposal::command).enumerate() {
-            let proposed = if is_leader {
-                Proposed::Appended(self.log.propose(self.term, proposal))
-            } else {
-                self.forward_to_leader(proposal)?
-            };
-            let first = first.get_or_insert(proposed);
-            // The caller only learns the first id, and counts on from there.
-            debug_assert!(first.nth(n) == proposed, "command {n} after {first:?} is {proposed:?}");
+        if !self.is_leader() {
+            return self.forward_to_leader(commands.into_iter().map(Proposal::command).collect()).map(Some);
         }
-        Ok(first)
+        self.reserve_uncommitted_bytes(sizes.sum())?;
+        let first = EntryId { term: self.term, index: self.log.last_index().next() };
+        for command in commands {
+            self.log.propose(self.term, Proposal::command(command));
+        }
+        Ok(Some(Proposed::Appended(first)))
     }
 
-    fn forward_to_leader(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
+    fn forward_to_leader(&mut self, mut batch: Vec<Proposal>) -> Result<Proposed, ProposeError> {
         let leader = self.leader().ok_or(ProposeError::NoLeader)?;
         if !self.config.forward_proposals {
             return Err(ProposeError::NotLeader { leader });
         }
-        Ok(Proposed::Forwarded(self.forwards.begin(self.id, proposal, self.now, self.config.election_ticks)))
+        let first = self.forwards.assign_ids(&mut batch);
+        let size = batch.iter().map(Proposal::size).sum();
+        // The transport carries messages up to the larger of the two limits.
+        if size > self.config.max_message_bytes {
+            self.require_size(size)?;
+        }
+        let uncommitted = self.forwards.bytes();
+        if uncommitted > 0 && uncommitted + size > self.config.max_uncommitted_bytes {
+            return Err(ProposeError::Busy { uncommitted });
+        }
+        self.forwards.push(batch, size);
+        Ok(Proposed::Forwarded(first))
     }
 
     fn require_size(&self, size: usize) -> Result<(), ProposeError> {
@@ -125,46 +134,25 @@ impl Raft {
         }
     }
 
-    /// Sends all proposals that were forwarded since the last `Ready` in one message.
-    #[inline]
-    pub(crate) fn send_forwards(&mut self) {
-        if self.forwards.has_unsent() {
-            self.send_unsent_forwards();
+    /// Ends the forwarded proposals that the log has decided, and sends the new ones.
+    #[inline(never)]
+    pub(crate) fn advance_forwards(&mut self) -> Result<(), StorageError> {
+        if let Some(term) = self.log.term(self.log.committed())? {
+            self.forwards.on_committed(term);
         }
-    }
-
-    fn send_unsent_forwards(&mut self) {
-        let proposals = self.forwards.take_unsent();
-        match self.leader() {
-            Some(leader) if leader != self.id => self.send_in_batches(leader, proposals),
-            // The node has lost its leader before the proposals were sent, so they cannot be in any log.
-            Some(_) | None => {
-                let ids = proposals.iter().filter_map(|proposal| ForwardId::from_context(&proposal.context));
-                let sequences: Vec<_> = ids.map(|id| id.sequence).collect();
-                self.forwards.refused(&sequences, false);
-            }
+        let Role::Follower { leader: Some(leader) } = self.role else {
+            self.forwards.refuse_unsent();
+            return Ok(());
+        };
+        while self.forwards.can_send() {
+            let proposals = self.forwards.take_message(self.config.max_message_bytes, self.term, self.now);
+            self.send(leader, Message::Propose { proposals });
         }
-    }
-
-    /// Splits the proposals into messages of at most [`Config::max_message_bytes`](crate::Config), as appends are
-    /// split. A larger proposal gets a message of its own.
-    fn send_in_batches(&mut self, leader: NodeId, proposals: Vec<Proposal>) {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        for proposal in proposals {
-            let size = proposal.size();
-            if !batch.is_empty() && bytes + size > self.config.max_message_bytes {
-                self.send(leader, Message::Propose { proposals: core::mem::take(&mut batch) });
-                bytes = 0;
-            }
-            bytes += size;
-            batch.push(proposal);
-        }
-        debug_assert!(!batch.is_empty(), "{leader} is sent a message without proposals");
-        self.send(leader, Message::Propose { proposals: batch });
+        Ok(())
     }
 
     /// Handles proposals that a follower has forwarded to the leader of `term`.
-    pub(crate) fn on_propose(&mut self, from: NodeId, term: Term, proposals: Vec<Proposal>) {
+    pub(crate) fn on_propose(&mut self, from: NodeId, term: Term, proposals: &[Proposal]) {
         // Nodes of other libraries send proposals without a term and without ids.
         let is_ours = term == self.term || term == Term::ZERO;
         if !self.is_leader() || !is_ours {
@@ -173,37 +161,70 @@ impl Raft {
             self.ignore(from, "propose", "this node does not lead that term");
             return;
         }
+        let last = self.log.last_index();
+        let mut accepted = Vec::new();
         let mut refused = Vec::new();
-        for proposal in proposals {
-            if proposal.kind == EntryKind::ConfChange {
-                self.on_forwarded_change(from, &proposal);
+        for batch in Proposal::batches(proposals) {
+            let (Some(first), Role::Leader(leader)) = (batch.first(), &mut self.role) else { return };
+            let id = first.forward_id();
+            if batch.iter().any(|proposal| proposal.kind == EntryKind::ConfChange) {
+                self.on_forwarded_change(from, first);
                 continue;
             }
-            let id = ForwardId::from_context(&proposal.context);
             if id.is_some_and(|id| id.origin != from) {
                 self.ignore(from, "propose", "it is another node's to pass on");
                 continue;
             }
-            let Role::Leader(leader) = &mut self.role else { return };
+            let sequences = batch.iter().filter_map(Proposal::forward_id).map(|id| id.sequence);
             match id.map_or(Acceptance::New, |id| leader.accepted.take(id)) {
-                Acceptance::Seen => self.ignore(from, "propose", "it came before"),
+                // Send no refusal, because an earlier copy may have been appended.
+                Acceptance::Late => self.ignore(from, "propose", "it came before, or was overtaken"),
                 Acceptance::TooManyBoots => {
                     debug!(self.logger, "{from} has started too often in this term -> refuse its proposal");
-                    refused.extend(id.map(|id| id.sequence));
+                    refused.extend(sequences);
                 }
-                Acceptance::New => {
-                    let fits = self.require_size(proposal.size());
-                    let appended = fits.and_then(|()| self.append_proposal(proposal));
-                    if let Err(error) = appended {
+                Acceptance::New => match self.append_forwarded(batch) {
+                    Ok(()) => accepted.extend(sequences),
+                    Err(error) => {
                         debug!(self.logger, "{error} -> refuse a proposal from {from}");
-                        refused.extend(id.map(|id| id.sequence));
+                        refused.extend(sequences);
                     }
-                }
+                },
             }
+        }
+        // A follower that has the whole log finds its proposals in the next append.
+        let is_behind = self.role.progress_mut(from).is_some_and(|progress| progress.matched < last);
+        if is_behind && !accepted.is_empty() {
+            self.send(from, Message::ProposeAccepted { sequences: accepted, first: last.next() });
         }
         if !refused.is_empty() {
             let is_storage_full = self.is_storage_full;
             self.send(from, Message::ProposeRefused { sequences: refused, is_storage_full });
         }
+    }
+
+    /// Appends all proposals of a batch, or none.
+    fn append_forwarded(&mut self, batch: &[Proposal]) -> Result<(), ProposeError> {
+        let sizes = batch.iter().map(Proposal::size);
+        self.require_size(sizes.clone().max().unwrap_or_default())?;
+        self.reserve_uncommitted_bytes(sizes.sum())?;
+        for proposal in batch {
+            self.log.propose(self.term, proposal.clone());
+        }
+        Ok(())
+    }
+
+    /// The leader has appended these proposals of this node, from the index `first` on.
+    pub(crate) fn on_propose_accepted(&mut self, sequences: Vec<u64>, first: LogIndex) {
+        // The driver must learn the id of an entry before that is committed.
+        if first > self.log.committed() {
+            let ids = (first.0..LogIndex::LAST.0).map(|index| EntryId::new(self.term.0, index));
+            self.forwards.on_answers(sequences.into_iter().zip(ids.map(ForwardOutcome::Appended)), self.now);
+        }
+    }
+
+    pub(crate) fn on_propose_refused(&mut self, sequences: Vec<u64>, is_storage_full: bool) {
+        let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
+        self.forwards.on_answers(sequences.into_iter().map(|sequence| (sequence, outcome)), self.now);
     }
 }

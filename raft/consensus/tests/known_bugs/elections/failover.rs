@@ -129,10 +129,12 @@ fn a24_followers_respect_a_lease_despite_a_false_hint() {
 }
 
 #[test]
-fn proposals_that_were_forwarded_to_a_leader_that_is_down_end_at_once() {
+fn proposals_that_were_forwarded_to_a_leader_that_is_down_end_without_a_tick() {
     let mut cluster = led_by_n1(3, |_| {});
     cluster.crash(1);
     cluster.propose(2, "lost");
     report_n1(&mut cluster, 2);
-    assert_eq!(cluster.node(2).forwards.pop().map(|forward| forward.outcome), Some(ForwardOutcome::Unknown));
+    report_n1(&mut cluster, 3);
+    cluster.settle();
+    assert_eq!(cluster.node(2).forwards.pop().map(|forward| forward.outcome), Some(ForwardOutcome::Refused));
 }

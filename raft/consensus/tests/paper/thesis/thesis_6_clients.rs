@@ -72,18 +72,16 @@ fn forwarded_proposal_times_out_with_an_unknown_outcome() {
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
 }
 
-/// 6.2: when there is a new leader, it does not wait much longer, because the old leader may have failed.
+/// 6.2: when a new leader has committed its log without the proposal, that can never take effect.
 #[test]
-fn forwarded_proposal_has_an_unknown_outcome_after_a_leader_change() {
+fn forwarded_proposal_is_refused_if_the_next_leader_lacks_it() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
     cluster.propose(3, "a");
     cluster.tick(3, ELECTION);
     cluster.elect(2);
-    assert_eq!(cluster.node(3).forwards.len(), 0);
-    cluster.pass(2);
-    assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
+    assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Refused);
 }
 
 /// 6.4, step 1: a leader that has not committed an entry of its own term does not know the commit index yet, so reads

@@ -150,7 +150,7 @@ fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
     let id = |sequence| ForwardId { origin: NodeId(2), sequence };
     let mut forward = |sequence| {
         let (waiter, ticket) = one();
-        pending_proposals.wait_for_forwards(id(sequence), Term(1), waiter);
+        pending_proposals.wait_for_forwards(id(sequence), waiter);
         ticket
     };
     let (mut appended, mut refused, mut unknown) = (forward(1), forward(2), forward(3));
@@ -238,7 +238,7 @@ fn forwarded_batch_resolves_once_with_responses_in_request_order() {
     let (mut waiter, mut ticket) = many(3);
     waiter.mark_in_doubt();
     let first = ForwardId { origin: NodeId(2), sequence: 7 };
-    pending_proposals.wait_for_forwards(first, Term(1), waiter);
+    pending_proposals.wait_for_forwards(first, waiter);
     assert_eq!(pending_proposals.len(), 3);
     // The network has changed their order.
     for (n, index) in [(2, 1), (0, 2), (1, 3)] {

@@ -10,9 +10,19 @@ use std::{
 
 use crate::consensus::WriteSnapshotFn;
 
-/// Wraps `write`, so that its next write returns an error once `is_cancelled` is set.
-pub(super) fn cancellable(write: WriteSnapshotFn, is_cancelled: Arc<AtomicBool>) -> WriteSnapshotFn {
-    Box::new(move |output| write(&mut Cancellable { output, is_cancelled: &is_cancelled }))
+/// Wraps `write`, so that its next write returns an error once `is_cancelled` is set. `is_incomplete` is set
+/// from the start of each call until it has succeeded.
+pub(super) fn cancellable(
+    write: WriteSnapshotFn,
+    is_cancelled: Arc<AtomicBool>,
+    is_incomplete: Arc<AtomicBool>,
+) -> WriteSnapshotFn {
+    Box::new(move |output| {
+        is_incomplete.store(true, Ordering::Relaxed);
+        write(&mut Cancellable { output, is_cancelled: &is_cancelled })?;
+        is_incomplete.store(false, Ordering::Relaxed);
+        Ok(())
+    })
 }
 
 /// Writes to `output` until it is cancelled.
@@ -47,7 +57,7 @@ mod tests {
             own.store(true, Ordering::Relaxed);
             output.write_all(b"second")
         });
-        let write = cancellable(write, is_cancelled);
+        let write = cancellable(write, is_cancelled, Arc::default());
         let mut output = Vec::new();
         assert!(write(&mut output).is_err());
         assert_eq!(output, b"first");

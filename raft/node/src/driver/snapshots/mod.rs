@@ -10,7 +10,10 @@ pub(crate) mod streaming;
 use std::{
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use slog::debug;
@@ -27,7 +30,7 @@ use crate::{
         EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn,
     },
     env::sync::Mutex,
-    error::panic_message,
+    error::{Component, StopReason, panic_message},
     health::{Kind, event, raise},
 };
 
@@ -95,24 +98,33 @@ pub(crate) struct SnapshotMade {
 }
 
 impl SnapshotTask {
-    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. A panic is returned
-    /// as an error in the result. Setting `is_cancelled` makes it fail soon.
-    #[must_use]
-    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> SnapshotMade {
-        let Self { plan: SnapshotPlan { last, membership, saver }, write } = self;
-        let (write, is_copy) = (cancellable(write, is_cancelled), saver.is_none());
-        let make = || match saver {
-            Some(saver) => saver.lock().save(last, membership, write).map_err(|error| {
-                // The node need not stop, as the text of this error says. The state machine may have caused it too.
-                if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() }
-            }),
-            None => streamed(write)
-                .map(|data| Snapshot { last, membership, data })
-                .map_err(|error| error.to_string()),
+    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. Setting
+    /// `is_cancelled` makes it fail soon.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only an
+    /// incomplete snapshot, so that is reported in the result.
+    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> Result<SnapshotMade, StopReason> {
+        let SnapshotPlan { last, membership, saver } = self.plan;
+        let is_copy = saver.is_none();
+        let is_incomplete = Arc::new(AtomicBool::new(false));
+        let write = cancellable(self.write, is_cancelled, Arc::clone(&is_incomplete));
+        let made = catch_unwind(AssertUnwindSafe(|| match saver {
+            Some(saver) => saver.lock().save(last, membership, write),
+            None => Ok(Snapshot { last, membership, data: streamed(write)? }),
+        }));
+        let is_of_storage = !is_copy && !is_incomplete.load(Ordering::Relaxed);
+        let result = match made {
+            Ok(Err(error)) if is_of_storage && error.is_fatal() => return Err(error.into()),
+            Err(panic) if is_of_storage => return Err(StopReason::panicked(Component::Storage, &*panic)),
+            // The text of `Io` would advise to stop the node.
+            Ok(Err(StorageError::Io(cause) | StorageError::SnapshotNotSaved(cause))) => {
+                Err(cause.to_string())
+            }
+            Ok(saved) => saved.map_err(|error| error.to_string()),
+            Err(panic) => Err(format!("it panicked: {}", panic_message(&*panic))),
         };
-        let result = catch_unwind(AssertUnwindSafe(make))
-            .unwrap_or_else(|payload| Err(format!("it panicked: {}", panic_message(&*payload))));
-        SnapshotMade { result, is_copy }
+        Ok(SnapshotMade { result, is_copy })
     }
 }
 
@@ -221,7 +233,7 @@ impl Snapshots {
                 context.conditions.clear(Kind::SnapshotFailed);
                 debug!(context.logger(), "snapshot {last} is installed -> the log was compacted");
             }
-            // The log has not changed. If the disk is broken, the next write will fail too and stop the node.
+            // The log has not changed, because the writer has stopped the node after any other error.
             Err(error) => self.on_failed(&error, dispatch, context),
         }
     }

@@ -8,8 +8,9 @@
 //! node's disk. The same happens while the stored snapshot is damaged.
 
 use std::{
+    error::Error as _,
     io::{self, BufWriter, Read, Write},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use crate::{
@@ -19,6 +20,7 @@ use crate::{
         WriteSnapshotFn,
     },
     env::{sync::Mutex, thread},
+    error::StopReason,
     util::pipe::pipe,
 };
 
@@ -76,27 +78,41 @@ pub(crate) struct StreamingStorage<S> {
     /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a disaster recovery,
     /// the log may lack entries that the state contains, so a follower that applied the log would reach another state.
     pub(crate) superseded: Option<LogIndex>,
+    /// The first fatal error. It stops the node, even if the core could do without that read.
+    pub(crate) failure: Arc<OnceLock<StopReason>>,
+}
+
+impl<S> StreamingStorage<S> {
+    fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+        if let Err(error) = &result
+            && error.is_fatal()
+        {
+            let cause = error.source().unwrap_or(error).to_string();
+            self.failure.get_or_init(|| StorageError::Other(cause.into()).into());
+        }
+        result
+    }
 }
 
 impl<S: Storage> Storage for StreamingStorage<S> {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
-        self.storage.initial_state()
+        self.checked(self.storage.initial_state())
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
-        self.storage.entries(first, last, max_bytes)
+        self.checked(self.storage.entries(first, last, max_bytes))
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.storage.term(index)
+        self.checked(self.storage.term(index))
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
-        self.storage.first_index()
+        self.checked(self.storage.first_index())
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
-        self.storage.last_index()
+        self.checked(self.storage.last_index())
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {

@@ -106,7 +106,7 @@ fn i3_isolated_deposed_leader_reports_an_unknown_outcome() {
 #[test]
 fn i3_unanswered_forward_has_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
-    cluster.cut_off.insert(1);
+    cluster.cut_off.insert(2);
     let mut ticket = cluster.propose(2, "a");
     cluster.tick(30);
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));

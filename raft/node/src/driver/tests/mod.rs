@@ -127,7 +127,7 @@ impl Driver {
     }
 
     fn make_snapshot(&mut self, task: SnapshotTask) {
-        let made = task.run(Arc::default());
+        let made = task.run(Arc::default()).unwrap();
         self.snapshots.on_made(made, &self.raw, (&mut self.writes, &self.dispatch), &mut self.context);
     }
 }

@@ -20,6 +20,7 @@ fn a_transfer_is_done_when_its_target_leads() {
     assert_eq!(cluster.node(3).status().core.role, StateRole::Leader);
     assert_eq!(proposal.try_take(), Some(refused(RefusalReason::TransferringLeadership, Some(1))));
     let mut again = cluster.transfer(1, 3);
+    cluster.settle();
     assert_eq!(again.try_take(), Some(Outcome::Applied(())), "it leads already");
 }
 
@@ -51,6 +52,7 @@ fn new_transfer_request_cancels_the_pending_one() {
     cluster.settle();
     let cancelled = refused(RefusalReason::NotTransferred(TransferOutcome::Cancelled), Some(1));
     assert_eq!((first.try_take(), second.try_take()), (Some(cancelled.clone()), None));
+    cluster.cut_off.remove(&2);
     let mut own = cluster.transfer(1, 1);
     cluster.settle();
     assert_eq!((own.try_take(), second.try_take()), (Some(Outcome::Applied(())), Some(cancelled)));

@@ -104,7 +104,6 @@
 //!     for (peer, other) in voters.into_iter().zip(&transports) {
 //!         transport.set_peer(peer, other.local_address().to_string());
 //!     }
-//!     // The seed must be different for every node and every start.
 //!     let config = Config::with_random_seed(node);
 //!     let sender = transport.sender();
 //!     let started = Node::start(config, Options::default(), Count(0), storage, sender, logger.clone())?;

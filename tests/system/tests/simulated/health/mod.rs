@@ -213,3 +213,18 @@ fn a_program_that_waits_for_a_majority_is_not_blamed_for_its_groups() {
         assert!(conditions.iter().all(|it| it.kind != ConditionKind::GroupNotStarted), "{conditions:?}");
     });
 }
+
+#[test]
+fn snapshot_that_cannot_be_created_does_not_stop_the_server() {
+    simulate(|| {
+        let disk = Arc::new(Disk::default());
+        let server = start_one(lone_server().configure(|config| {
+            config.disk.file_system = disk.clone();
+            config.node.compact_after_bytes = 500;
+        }));
+        disk.is_protected.store(true, Ordering::Relaxed);
+        server.call(add(&"x".repeat(1000))).unwrap();
+        wait_until("a snapshot fails", || server.status().unwrap().counters.snapshots_failed > 0);
+        assert_eq!(server.call(add("a")), Ok(1));
+    });
+}

@@ -237,3 +237,43 @@ fn voter_that_is_being_removed_can_be_added_again() {
         assert_eq!(added().applied(), Some(Membership::of_voters([N1, N2, N3])));
     });
 }
+
+#[test]
+fn membership_is_not_confirmed_while_another_change_is_in_the_log() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
+        let leader = nodes.handle(N1);
+        nodes.ids().for_each(|id| nodes.disk(id).gate.close());
+        assert_eq!(leader.remove(N3, 2 * TICK), Outcome::Unknown(UnknownReason::Undecided));
+        let added = spawn(move || leader.add_voter(N3, TIMEOUT));
+        sleep(2 * TICK);
+        nodes.ids().for_each(|id| nodes.disk(id).gate.open());
+        let confirmed = added().applied().unwrap();
+        sleep(SECOND);
+        assert!(confirmed.voters.contains(N3));
+        assert_eq!(nodes.status(N1).core.membership, confirmed);
+    });
+}
+
+#[test]
+fn replaced_leader_confirms_neither_its_members_nor_its_leadership() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.config.check_quorum = false);
+        nodes.network.isolate(N1);
+        let leader = nodes.handle(nodes.leader_without(N1));
+        leader.remove(N1, TIMEOUT).applied().unwrap();
+        assert_eq!(nodes.handle(N1).add_voter(N1, TIMEOUT).applied(), None);
+        assert_eq!(outcome(nodes.handle(N1).transfer_leader(N1)).applied(), None);
+    });
+}
+
+#[test]
+fn confirming_the_present_membership_writes_nothing() {
+    simulate(|| {
+        let nodes = Nodes::start(3);
+        let before = nodes.status(N1).core;
+        assert_eq!(nodes.handle(N1).add_voter(N3, TIMEOUT), Outcome::Applied(before.membership));
+        sleep(SECOND);
+        assert_eq!(nodes.status(N1).core.last_index, before.last_index);
+    });
+}

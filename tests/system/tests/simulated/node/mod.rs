@@ -2,6 +2,7 @@
 
 mod administration;
 mod errors;
+mod forwards;
 mod host;
 mod leadership;
 mod pipeline;
@@ -9,6 +10,7 @@ mod proposals;
 mod queries;
 mod shutdown;
 mod snapshots;
+mod storage_errors;
 mod tickets;
 mod typed;
 mod wakeups;

@@ -2,6 +2,7 @@
 
 mod clusters;
 mod conditions;
+mod forwards;
 mod groups;
 mod handshakes;
 mod inboxes;

@@ -93,7 +93,9 @@ fn weight(message: &Message) -> usize {
     match message {
         Message::AppendRequest { entries, .. } => entries.bytes(),
         Message::Propose { proposals } => proposals.iter().map(Proposal::size).sum(),
-        Message::ProposeRefused { sequences, .. } => 8 * sequences.len(),
+        Message::ProposeAccepted { sequences, .. } | Message::ProposeRefused { sequences, .. } => {
+            8 * sequences.len()
+        }
         Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),
         Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo } => echo.len(),
         // Snapshots do not use this queue.
