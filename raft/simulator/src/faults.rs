@@ -58,6 +58,9 @@ impl Faults {
             | Action::Diverge { .. }
             | Action::Rebuild { .. }
             | Action::Panic { .. } => self.operators && self.processes,
+            Action::LoseJoiner { delay, end, .. } => {
+                self.operators && self.processes && self.has_fault(*delay) && self.has_fault(*end)
+            }
             Action::Disaster { .. } | Action::RestoreBackup { .. } => self.disks,
             Action::RestartClients
             | Action::SlowQuery { .. }

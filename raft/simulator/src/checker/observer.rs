@@ -23,6 +23,8 @@ pub(crate) struct Checker {
     groups: BTreeMap<GroupId, Group>,
     /// The running nodes, by machine and group.
     nodes: BTreeMap<(usize, GroupId), View>,
+    /// The most that a node on each machine has applied with the present disk.
+    applied: BTreeMap<(usize, GroupId), LogIndex>,
     damaged: BTreeSet<usize>,
     /// The machines that have an old copy of their directory.
     restored: BTreeSet<usize>,
@@ -31,6 +33,7 @@ pub(crate) struct Checker {
 impl Checker {
     /// Records that a machine has got another disk, about which nothing is known.
     pub(crate) fn on_disk_replaced(&mut self, host: usize, is_old_copy: bool) {
+        self.applied.retain(|(at, _), _| *at != host);
         self.damaged.remove(&host);
         self.restored.remove(&host);
         self.restored.extend(is_old_copy.then_some(host));
@@ -54,6 +57,22 @@ impl Checker {
     /// Records that the process on a machine has ended.
     pub(crate) fn on_exit(&mut self, host: usize) {
         self.nodes.retain(|(at, _), _| *at != host);
+    }
+
+    pub(crate) fn commit(&self, group: GroupId) -> LogIndex {
+        self.groups.get(&group).map_or(LogIndex::ZERO, |group| group.commit)
+    }
+
+    pub(crate) fn applied(&self, host: usize, group: GroupId) -> LogIndex {
+        self.applied.get(&(host, group)).copied().unwrap_or_default()
+    }
+
+    /// Returns whether any group has ever made a replica on this server a voter.
+    pub(crate) fn has_got_vote(&self, server: NodeId) -> bool {
+        self.groups.iter().any(|(id, group)| {
+            let mut voters = group.memberships.values().flat_map(|membership| membership.voters.nodes());
+            voters.any(|node| id.server_of(node) == server)
+        })
     }
 
     /// Returns how many committed entries of the main group a machine lacks, if its node runs.
@@ -210,6 +229,8 @@ impl Tracer for Observer {
             self.record(shared, node.id, What::Role { term, role, leader });
         }
         if let Call::Applied(index) = call {
+            let applied = shared.checker.applied.entry((self.host, self.group)).or_default();
+            *applied = (*index).max(*applied);
             self.record(shared, node.id, What::Applied(*index));
         }
     }

@@ -78,6 +78,21 @@ pub enum Action {
         /// The interface that the operator uses.
         via: Via,
     },
+    /// All faults end, and then a server that is to become a voter catches up slowly, and is lost. It must have
+    /// no vote before it has applied its groups. Until then, the others must be able to remove it, and to serve.
+    LoseJoiner {
+        /// Whether it is a read replica that is being promoted.
+        is_promoted: bool,
+        /// A member that is down meanwhile, if there are at least three.
+        down: Option<Target>,
+        /// What makes it slow.
+        delay: Fault,
+        /// The time from its start or its promotion to its end.
+        #[serde(with = "serde_micros")]
+        after: Duration,
+        /// How it is lost.
+        end: Fault,
+    },
     /// All faults end, and then an operator begins to replace a server, and cancels that. The old server must stay.
     CancelReplace {
         /// The old server.
@@ -365,6 +380,7 @@ impl Action {
             | Self::Diverge { interrupt: time, .. }
             | Self::Panic { after: time, .. }
             | Self::FailJoin { after: time, .. }
+            | Self::LoseJoiner { after: time, .. }
             | Self::Renumber { again: time, .. }
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
@@ -428,9 +444,8 @@ impl fmt::Display for Action {
                 f.write_str("a new server vanishes as a learner")
             }
             Self::FailJoin { after, .. } => write!(f, "a new server vanishes {after:?} after its start"),
-            Self::CancelReplace { target, .. } => {
-                write!(f, "the replacement of {target} is cancelled")
-            }
+            Self::LoseJoiner { after, end, .. } => write!(f, "a slow new voter after {after:?}: {end:?}"),
+            Self::CancelReplace { target, .. } => write!(f, "the replacement of {target} is cancelled"),
             Self::Renumber { rotates, informs_all, has_latecomer, again } => {
                 f.write_str(if *rotates {
                     "servers rotate their addresses"

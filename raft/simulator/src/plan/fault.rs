@@ -75,7 +75,8 @@ pub enum Fault {
     StallDisk,
     /// The disk has no room for more than it has now.
     FullDisk,
-    /// The next sync fails, and some of its data are lost. The server stops, and is started again.
+    /// The next sync fails, and some of its data are lost. The server stops, and is started again. On a bare
+    /// node, the next compaction may fail instead.
     FailSync,
     /// The server is started again with an empty disk.
     EmptyDirectory,

@@ -8,8 +8,11 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
 use quorate::{
     Consistency, GroupId, NodeId,
-    consensus::{Envelope, LogIndex, Membership, StateRole, WriteSnapshotFn, wire},
-    log::{DiskLog, DiskOptions},
+    consensus::{
+        Envelope, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StateRole, StorageError,
+        StorageWriter, WriteSnapshotFn, wire,
+    },
+    log::{DiskLog, DiskOptions, DiskStorage},
     node::{Handle, Node, Outcome, RestoreError, StateMachine, StopReason, Ticket},
     transport::{Inbox as _, Transport},
     typed,
@@ -37,9 +40,15 @@ use crate::{
 /// The longest time by which a message is late if others overtake it. It is several election timeouts.
 const LATE_MAX: Duration = Duration::from_secs(3);
 
-/// The [ledger](super::ledger) as a state machine that works with bytes. A command is its number.
+/// The [ledger](super::ledger) as a state machine that works with bytes: see [`command`].
 #[derive(Default)]
 struct Ledger(Contents);
+
+/// Encodes the command with this number. The command `after` must be applied before it, and the command
+/// `before` must not. 0 stands for no command.
+fn command(number: u64, after: u64, before: u64) -> Vec<u8> {
+    [number, after, before].map(u64::to_be_bytes).concat()
+}
 
 impl StateMachine for Ledger {
     type Response = Contents;
@@ -48,7 +57,16 @@ impl StateMachine for Ledger {
     type Answer = Contents;
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Contents {
-        Contents::of_view(self.0.apply(&Command::Append(command.clone().get_u64())))
+        let mut command = command.clone();
+        let [number, after, before] = [(); 3].map(|()| command.get_u64());
+        if after != 0 && !self.0.positions.contains_key(&after) {
+            self.0.view.broken_rule =
+                Some(format!("command {number} was applied without {after} of its batch"));
+        }
+        if self.0.positions.contains_key(&before) {
+            self.0.view.broken_rule = Some(format!("command {before} has overtaken {number}"));
+        }
+        Contents::of_view(self.0.apply(&Command::Append(number)))
     }
 
     fn query(&self, is_complete: bool) -> Contents {
@@ -68,6 +86,65 @@ impl StateMachine for Ledger {
     }
 }
 
+/// The log, with a compaction that can fail halfway. Like a user's own storage, it does not remember the
+/// failure, so the node must.
+struct FallibleStorage {
+    log: DiskStorage,
+    program: Program,
+}
+
+impl StorageWriter for FallibleStorage {
+    type Reader = <DiskStorage as StorageWriter>::Reader;
+
+    fn reader(&self) -> Self::Reader {
+        self.log.reader()
+    }
+
+    fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
+        let is_intact =
+            !Process::current().is_alive() || !self.program.with_host(|host| host.has_failed_compaction);
+        let message = || format!("m{} writes after its compaction has failed", self.program.at + 1);
+        self.program.context.report(0, ensure(is_intact, "no write after a fatal error", message));
+        self.log.stage(ready)
+    }
+
+    fn sync(&mut self) -> Result<(), StorageError> {
+        self.log.sync()
+    }
+
+    fn check_space(&self) -> Result<(), StorageError> {
+        self.log.check_space()
+    }
+
+    fn reclaim_space(&mut self) {
+        self.log.reclaim_space();
+    }
+
+    fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
+        self.log.snapshot_saver()
+    }
+
+    fn on_compaction_needed(&mut self, call: Box<dyn Fn() + Send + Sync>) {
+        self.log.on_compaction_needed(call);
+    }
+
+    fn retain_kept_entries(&mut self, max_bytes: u64) {
+        self.log.retain_kept_entries(max_bytes);
+    }
+
+    fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
+        self.log.compact(snapshot, keep)?;
+        self.program.with_host(|host| {
+            host.has_failed_compaction |= std::mem::take(&mut host.fails_compaction);
+            if host.has_failed_compaction {
+                Err(StorageError::Other("an injected fault".into()))
+            } else {
+                Ok(())
+            }
+        })
+    }
+}
+
 /// A machine, and what the other threads know about its node.
 struct Host {
     machine: Machine,
@@ -78,6 +155,11 @@ struct Host {
     failures: u64,
     was_exhausted: bool,
     has_started: bool,
+    /// Whether the next compaction fails, and whether one has since the start.
+    fails_compaction: bool,
+    has_failed_compaction: bool,
+    /// The number of its threads that are changing the membership.
+    operators: u32,
     /// What the main thread wants the node to do.
     orders: Vec<(AdminOp, NodeId)>,
     is_leader: bool,
@@ -96,6 +178,9 @@ struct World {
     random: Random,
     messages: u64,
     is_healed: bool,
+    /// The number of changes of membership that have begun, and the result of the last one if it ran alone.
+    changes: u64,
+    confirmed: Option<Membership>,
 }
 
 #[derive(Clone)]
@@ -162,8 +247,10 @@ impl Program {
         let logger = self.context.logger(format!("m{}", id.0));
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
-        let storage = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
-        let config = plan.nodes.config(id, self.world.lock().random.number());
+        let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
+        let storage = FallibleStorage { log, program: self.clone() };
+        // The program does not bother to choose a new seed for each start.
+        let config = plan.nodes.config(id, id.0);
         let node =
             Node::start(config, plan.nodes.options(), Ledger::default(), storage, self.clone(), logger)?;
         for (name, body) in
@@ -180,16 +267,42 @@ impl Program {
                 std::mem::take(&mut host.orders)
             }) {
                 let handle = handle.clone();
+                let program = self.clone();
                 os::spawn("operator", move || match op {
                     AdminOp::Transfer(_) => drop(handle.transfer_leader(node)),
-                    AdminOp::Demote(_) => drop(handle.add_learner(node, 100 * TICK)),
-                    _ => drop(handle.add_voter(node, 100 * TICK)),
+                    _ => program.change_role(&handle, node, matches!(op, AdminOp::Promote(_))),
                 });
             }
             if let Some(reason) = handle.stop_reason() {
                 return Ok(reason);
             }
             os::sleep(2 * TICK);
+        }
+    }
+
+    /// Gives a node its role. Often the operator first asks for the other role, and gives that up at once.
+    fn change_role(&self, handle: &Handle<Ledger>, node: NodeId, is_voter: bool) {
+        let request = |is_voter, timeout| {
+            if is_voter { handle.add_voter(node, timeout) } else { handle.add_learner(node, timeout) }
+        };
+        let mut world = self.world.lock();
+        let is_alone = world.hosts.iter().all(|host| host.operators == 0);
+        let is_mistaken = world.random.per_mille(500);
+        world.hosts[self.at].operators += 1;
+        world.confirmed = None;
+        world.changes += 1;
+        let change = world.changes;
+        drop(world);
+        if is_mistaken {
+            drop(request(!is_voter, Duration::from_micros(100)));
+        }
+        let outcome = request(is_voter, 100 * TICK);
+        if Process::current().is_alive() {
+            let mut world = self.world.lock();
+            world.hosts[self.at].operators -= 1;
+            if is_alone && world.changes == change {
+                world.confirmed = outcome.applied();
+            }
         }
     }
 
@@ -216,6 +329,7 @@ impl Program {
         while !self.world.lock().is_healed {
             match random.pick(&[None, None, Some(Consistency::Linearizable), Some(Consistency::Lease)]) {
                 Some(Some(consistency)) => drop(self.request(None, || handle.query_at(false, *consistency))),
+                _ if random.per_mille(300) => self.append_several(handle, &mut random),
                 _ => drop(self.append(handle)),
             }
             os::sleep(random.duration(Duration::ZERO, plan.clients.pause));
@@ -228,7 +342,15 @@ impl Program {
         }
         loop {
             let history = context.lock().groups[0].history.clone();
+            let confirmed = self.world.lock().confirmed.clone();
             if let Some(contents) = self.request(None, || handle.query(true)) {
+                os::sleep(2 * plan.nodes.tick);
+                let actual = handle.status().core.membership;
+                let is_latest = confirmed == self.world.lock().confirmed;
+                if is_latest && let Some(confirmed) = confirmed {
+                    let message = || format!("{confirmed} was confirmed last, but the members are {actual}");
+                    context.report(0, ensure(confirmed == actual, "effect of a confirmed change", message));
+                }
                 context.report(0, history.check_end(&contents));
                 return self.with_host(|host| host.has_converged = true);
             }
@@ -238,7 +360,19 @@ impl Program {
 
     fn append(&self, handle: &Handle<Ledger>) -> Option<Contents> {
         let number = self.context.next_number();
-        self.request(Some(number), || handle.propose(number.to_be_bytes().to_vec()))
+        self.request(Some(number), || handle.propose(command(number, 0, 0)))
+    }
+
+    /// Proposes a batch with a large command in its middle, and another command without waiting for it.
+    fn append_several(&self, handle: &Handle<Ledger>, random: &mut Random) {
+        let [first, second, third, last] = [(); 4].map(|()| self.context.next_number());
+        let large = [command(second, first, last), vec![0; random.index(600)]].concat();
+        let mut batch = handle.propose_all([command(first, 0, last), large, command(third, second, last)]);
+        os::sleep(random.duration(Duration::ZERO, Duration::from_millis(2)));
+        self.request(Some(last), || handle.propose(command(last, 0, 0)));
+        if matches!(batch.try_take(), Some(Outcome::Refused(_))) && Process::current().is_alive() {
+            self.context.lock().groups[0].history.refused.extend([first, second, third]);
+        }
     }
 
     /// Sends the command with this number, or a linearizable query.
@@ -272,6 +406,9 @@ pub(super) fn run(context: &Context) -> Step {
         failures: 0,
         was_exhausted: false,
         has_started: false,
+        fails_compaction: false,
+        has_failed_compaction: false,
+        operators: 0,
         orders: Vec::new(),
         is_leader: false,
         has_converged: false,
@@ -282,7 +419,15 @@ pub(super) fn run(context: &Context) -> Step {
     let hosts: Vec<_> = (1..=usize::try_from(plan.voters).unwrap_or_default()).map(host).collect();
     let faults = Injector::new(context, hosts.iter().map(|host| host.machine.clone()));
     let random = Random::new(plan.seed, "bare nodes");
-    let world = Arc::new(Mutex::new(World { hosts, faults, random, messages: 0, is_healed: false }));
+    let world = Arc::new(Mutex::new(World {
+        hosts,
+        faults,
+        random,
+        messages: 0,
+        is_healed: false,
+        changes: 0,
+        confirmed: None,
+    }));
     for (number, planned) in plan.actions.iter().enumerate() {
         run_until(context, &world, planned.at)?;
         super::execute_counted(context, number, planned, || world.lock().execute(context, &planned.action))?;
@@ -335,9 +480,11 @@ impl World {
                 });
                 (host.process, host.failures) = (Some(process), failures);
                 (host.has_started, host.was_exhausted, host.has_converged) = (false, false, false);
+                host.has_failed_compaction = false;
+                host.operators = 0;
             }
             (Some(process), exit) if exit.is_some() || !process.is_alive() => {
-                let has_failed = failures > host.failures;
+                let has_failed = failures > host.failures || host.has_failed_compaction;
                 if let Some(exit) = exit.filter(|_| !has_failed && (host.has_started || !host.was_exhausted))
                 {
                     let message = format!("m{}: {exit}", at + 1);
@@ -396,6 +543,7 @@ impl World {
             Fault::CrashInWrite(operation) => {
                 disk.fail_at(disk.statistics().operations() + operation, disk::Fault::Crash);
             }
+            Fault::FailSync if self.random.per_mille(500) => self.hosts[at].fails_compaction = true,
             Fault::FailSync => disk.fail_next(disk::Operation::SyncData, disk::Fault::Broken),
             lasting => self.faults.begin(at, lasting, lasts),
         }
@@ -408,6 +556,7 @@ impl World {
         self.faults.end_until(Duration::MAX);
         for host in &mut self.hosts {
             host.machine.disk().stop_failing();
+            host.fails_compaction = false;
             host.start_at = Duration::ZERO;
         }
     }

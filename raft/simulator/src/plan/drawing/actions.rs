@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{
     plan::{
-        Action, AdminOp, Bug, Direction, Fault, Impairment, LeaderLoss, Plan, Planned, PowerLoss, Target,
-        Via, drawing::around,
+        Action, AdminOp, Bug, Direction, Fault, Impairment, LeaderLoss, NetworkConditions, Plan, Planned,
+        PowerLoss, Target, Via, drawing::around,
     },
     random::Random,
 };
@@ -34,6 +34,8 @@ pub(super) enum Kind {
     MoveReplicas,
     Outage,
     FailJoin,
+    LoseJoiner,
+    CrashLoop,
     Migrate,
     SlowQuery,
     Overload,
@@ -104,6 +106,8 @@ impl Drawing<'_> {
                 let after = self.pick(&[after, Duration::ZERO]);
                 self.add(at, Action::FailJoin { after, via });
             }
+            Kind::LoseJoiner => self.lose_joiner(target),
+            Kind::CrashLoop => self.crash_loop(),
             Kind::Migrate => self.add(at, Action::Migrate { via }),
             Kind::SlowQuery => self.often_at_leader(target, |target| Action::SlowQuery { target }),
             Kind::Overload => self.often_at_leader(target, |target| Action::Overload { target }),
@@ -202,6 +206,32 @@ impl Drawing<'_> {
         let crash = Fault::Crash(self.pick(&[PowerLoss::None, PowerLoss::Whole]));
         let fault = self.pick(&[crash, crash, in_write, in_write, Fault::Stop, Fault::Pause]);
         self.fault(self.at, target, fault);
+    }
+
+    /// Restarts one process again and again, while messages of its earlier runs are still on their way.
+    fn crash_loop(&mut self) {
+        let target = Target::Machine(1 + self.random.below(self.plan.voters));
+        let network = NetworkConditions { overtaken: 300, ..self.plan.network };
+        self.add(self.at, Fault::DegradeNetwork(network).on(target, Duration::from_secs(3)));
+        for _ in 0..5 {
+            self.add(self.at, Fault::Crash(PowerLoss::None).on(target, Duration::from_millis(10)));
+            let uptime = self.random.duration(Duration::from_millis(200), Duration::from_millis(800));
+            self.at = self.plan.fault_phase.min(self.at + uptime);
+        }
+    }
+
+    fn lose_joiner(&mut self, target: Target) {
+        use Fault::{Crash, FullDisk, Pause, SlowLinks, SlowStateMachine, StallDisk, Stop, Unreachable};
+        let ends =
+            [Crash(PowerLoss::None), Crash(PowerLoss::Whole), Stop, Pause, Unreachable, StallDisk, FullDisk];
+        let action = Action::LoseJoiner {
+            is_promoted: self.random.per_mille(300),
+            down: self.random.per_mille(700).then_some(target),
+            delay: self.pick(&[SlowLinks, SlowStateMachine(Duration::from_secs(4))]),
+            after: around(self.random, Duration::from_secs(1)),
+            end: self.pick(&ends),
+        };
+        self.add(self.at, action);
     }
 
     /// Changes the addresses of servers, often while another one is joining.

@@ -58,7 +58,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
-            (CancelReplace, 2), (Overload, 1), (Health, 3),
+            (CancelReplace, 2), (Overload, 1), (Health, 3), (Kind::LoseJoiner, 2),
         ],
         Profile::Bugs => &[
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
@@ -69,11 +69,11 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Damage, 1), (Move, 1),
         ],
         Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::Endure, 3), (Kind::CatchUp, 1)],
-        Profile::Nodes => &[(Transfer, 2), (Roles, 1)],
+        Profile::Nodes => &[(Transfer, 3), (Roles, 2), (Kind::CrashLoop, 1)],
         Profile::Membership => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
             (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
-            (Health, 4),
+            (Health, 4), (Kind::LoseJoiner, 3),
         ],
     }
 }
@@ -188,7 +188,7 @@ fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
     match kind {
         Kind::Empty | Kind::Damage | Kind::RestoreDirectory => smallest.fold(plan.voters, u64::min) >= 3,
         Kind::OmitInitialMember => plan.voters >= 3,
-        Kind::Rebuild | Kind::Diverge => plan.voters >= 2,
+        Kind::Rebuild | Kind::Diverge | Kind::LoseJoiner => plan.voters >= 2,
         Kind::Migrate => plan.voters <= plan.spares,
         _ => true,
     }

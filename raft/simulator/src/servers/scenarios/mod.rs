@@ -7,6 +7,7 @@
 //! | `directories` | directories that are emptied, damaged beyond repair, or replaced by an old copy |
 //! | `addresses` | servers that start again at other addresses |
 //! | `outage` | a minority or a new server stops, and the others must continue |
+//! | `joiner` | a slow new server gets no vote too early, so its loss is harmless |
 //! | `slowness` | a slow query, and large messages on slow links |
 //! | `overload` | clients that are greedy, do not read, or vanish |
 //! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
@@ -24,6 +25,7 @@ mod endurance;
 mod greed;
 pub(super) mod health;
 mod idleness;
+mod joiner;
 mod outage;
 mod overload;
 mod slowness;
@@ -76,6 +78,9 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
             outage(cluster, group, first, *two, during, *via)
         }
         Action::FailJoin { after, via } => fail_join(cluster, *after, *via),
+        Action::LoseJoiner { is_promoted, down, delay, after, end } => {
+            joiner::Joiner::start(cluster, *is_promoted, *down, *delay)?.lose(cluster, *after, *end)
+        }
         Action::CancelReplace { target, via } => cancel_replacement(cluster, *target, *via),
         Action::Renumber { rotates, informs_all, has_latecomer, again } => {
             renumber(cluster, *rotates, *informs_all, *has_latecomer, *again)

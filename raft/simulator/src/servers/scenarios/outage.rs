@@ -207,7 +207,7 @@ pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, vi
 }
 
 /// Starts a new server with `join`, and with the same program as the others.
-fn set_up_joiner(hosts: &mut Hosts) -> Step<usize> {
+pub(super) fn set_up_joiner(hosts: &mut Hosts) -> Step<usize> {
     let is_latest = hosts.iter().any(|host| host.is_wanted && host.options.is_latest);
     let at = hosts.set_up(Bootstrap::Join(hosts.contact_addresses()))?;
     hosts[at].options.is_latest = is_latest;

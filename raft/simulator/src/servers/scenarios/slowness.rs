@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// A command of this size needs more than [`SLOW`] on a slow link.
-const LARGE_BYTES: usize = 250_000;
+pub(super) const LARGE_BYTES: usize = 250_000;
 
 /// Blocks a state machine with a query, and checks that the other servers continue. Or runs the query in the
 /// background, and checks that all servers continue.

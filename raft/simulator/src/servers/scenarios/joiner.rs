@@ -1,0 +1,117 @@
+//! A server that is to become a voter is lost while it catches up, often beside a member that is down.
+
+use std::time::Duration;
+
+use quorate::{GroupId, NodeId, consensus::LogIndex};
+
+use super::{
+    inject,
+    outage::{check_service, set_up_joiner},
+    slowness::{LARGE_BYTES, store},
+};
+use crate::{
+    os::Process,
+    plan::{Fault, PowerLoss, Target, Via},
+    servers::{Step, TICK, cluster::ServerCluster, injector::UNTIL_ENDED, operators::Goal, require},
+};
+
+/// A server that is joining, or being promoted.
+pub(super) struct Joiner {
+    host: usize,
+    node: NodeId,
+    /// The member that is down.
+    down: Option<usize>,
+    /// The groups that it must have applied before it votes, each with its commit index from before its start.
+    targets: Vec<(GroupId, LogIndex)>,
+    /// The operator who promotes it.
+    operator: Option<Process>,
+}
+
+impl Joiner {
+    pub(super) fn start(
+        cluster: &mut ServerCluster,
+        is_promoted: bool,
+        down: Option<Target>,
+        delay: Fault,
+    ) -> Step<Self> {
+        cluster.heal()?;
+        let voters = cluster.hosts.voters().len();
+        require(voters >= 2, "if a second server gets its vote, both are needed")?;
+        let down = match down {
+            Some(target) if voters >= 3 => Some(cluster.hosts.resolve(0, target)?),
+            _ => None,
+        };
+        let host = set_up_joiner(&mut cluster.hosts)?;
+        cluster.hosts[host].options.is_learner = is_promoted;
+        cluster.hosts.disturb();
+        if is_promoted {
+            cluster.heal()?;
+        } else {
+            cluster.hosts[host].start_at = None;
+        }
+        cluster.hosts.add_fault(host, delay, UNTIL_ENDED);
+        store(cluster, LARGE_BYTES)?;
+        let mut groups = vec![GroupId::MAIN];
+        if is_promoted {
+            // A read replica has all groups.
+            let named = cluster.hosts.groups_with_majority(down.as_slice());
+            groups.extend(named.into_iter().filter_map(|group| cluster.context.lock().groups[group].id));
+        }
+        let targets = groups.into_iter().map(|id| (id, cluster.context.lock().checker.commit(id))).collect();
+        if let Some(down) = down {
+            cluster.hosts.keep_down(down, PowerLoss::None);
+        }
+        cluster.hosts[host].start_at = Some(cluster.now());
+        cluster.expect(|cluster| {
+            cluster.hosts[host].status().is_none().then(|| "a new server has not started".to_owned())
+        })?;
+        let node = cluster.hosts[host].status().map(|status| status.node).unwrap_or_default();
+        let promote = move |admin: quorate::admin::Admin| admin.promote(node.to_string()).wait(UNTIL_ENDED);
+        let operator = is_promoted.then(|| cluster.operators.start_admin(&cluster.hosts, promote).0);
+        Ok(Self { host, node, down, targets, operator })
+    }
+
+    /// Ends the server with a fault. Then the others must remove it, and serve the clients.
+    pub(super) fn lose(mut self, cluster: &mut ServerCluster, after: Duration, end: Fault) -> Step {
+        self.watch(cluster, after, |_| false)?;
+        inject(cluster, 0, Target::Machine(self.host as u64 + 1), end, UNTIL_ENDED)?;
+        self.watch(cluster, Duration::from_secs(2), |_| false)?;
+        self.operator.iter().for_each(Process::kill);
+        let removal = Goal::Remove(self.host);
+        cluster.operators.begin_job(&mut cluster.hosts, 0, removal, Via::Admin, Duration::ZERO, false);
+        let host = self.host;
+        self.watch(cluster, cluster.context.plan.liveness_phase, |cluster| !cluster.hosts[host].is_wanted)?;
+        cluster.expect(|cluster| cluster.operators.unfinished())?;
+        cluster.hosts[host].downtime = None;
+        cluster.hosts.end_network_faults();
+        store(cluster, 0)?;
+        check_service(cluster, &cluster.hosts.groups_with_majority(self.down.as_slice()))?;
+        cluster.heal()
+    }
+
+    /// Lets time pass, and checks that the server gets no vote too early.
+    fn watch(
+        &mut self,
+        cluster: &mut ServerCluster,
+        limit: Duration,
+        is_done: impl Fn(&ServerCluster) -> bool,
+    ) -> Step {
+        let end = cluster.now() + limit;
+        while cluster.now() < end && !is_done(cluster) {
+            let has_vote = cluster.context.lock().checker.has_got_vote(self.node);
+            let lacks =
+                |(group, target): &&_| cluster.context.lock().checker.applied(self.host, *group) < *target;
+            if has_vote && let Some((group, target)) = self.targets.iter().find(lacks) {
+                let message =
+                    format!("{} has a vote, and has not applied entry {target} of {group}", self.node);
+                return Err(cluster.context.violate(0, "no vote without the data", message));
+            }
+            // It has rightly become a voter, and the cluster need not survive the loss of two.
+            if has_vote && let Some(down) = self.down.take() {
+                cluster.hosts[down].start_at = Some(cluster.now());
+            }
+            cluster.run_for(TICK)?;
+        }
+        Ok(())
+    }
+}
