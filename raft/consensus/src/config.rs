@@ -105,7 +105,8 @@ pub struct Config {
 
     /// The maximum size of committed entries that were handed out and are not applied yet, in bytes. Beyond that, no
     /// more are handed out until the state machine has caught up. The entries of one `Ready` are always allowed:
-    /// up to 16 MiB, or a single larger entry. Default: 64 MiB.
+    /// up to 16 MiB, or a single larger entry. As much again waits in memory, and the rest of a backlog is read
+    /// back from storage. Default: 64 MiB.
     ///
     /// This matters to a driver that applies entries on another thread. If it is too small, the state machine has
     /// nothing to do between two batches. If it is too large, a slow state machine causes much memory to be used.

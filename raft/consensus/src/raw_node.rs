@@ -620,7 +620,6 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     raft.replicate()?;
     let max_bytes = raft.config.overrides.max_committed_bytes_per_ready;
     if let Err(error) = raft.log.take_applicable(max_bytes, &mut ready.committed_entries) {
-        ready.committed_entries.clear();
         let Snapshot { last, membership, .. } = raft.log.restore_stored(error)?;
         raft.put_in_effect(membership, last.index);
     }

@@ -2,7 +2,7 @@
 
 use alloc::{boxed::Box, vec::Vec};
 
-use super::{Log, stored_entries};
+use super::{CHUNK_BYTES, Log, stored_entries};
 use crate::{
     entries::Entries,
     storage::{Snapshot, StorageError},
@@ -20,7 +20,7 @@ impl Log {
         self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_retry
     }
 
-    /// Has the next `Ready` try again to read an entry that was damaged.
+    /// Has the next `Ready` try again to read an entry that could not be read.
     pub(crate) fn tick(&mut self) {
         self.awaits_retry = false;
     }
@@ -49,6 +49,9 @@ impl Log {
         entries: &mut Vec<Entries>,
     ) -> Result<(), StorageError> {
         if !self.has_applicable() {
+            if self.applying < self.applicable() {
+                self.release_backlog();
+            }
             return Ok(());
         }
         let (before, applicable, mut bytes) = (self.applying, self.applicable(), 0_usize);
@@ -57,14 +60,17 @@ impl Log {
             let bytes_left = max_bytes.saturating_sub(bytes);
             let mut run = if self.memory.holds(first) {
                 self.memory.run_at(first).slice(first, applicable)
+            } else if bytes > 0 {
+                // Heartbeats wait while storage is read, so each `Ready` reads only one chunk.
+                break;
             } else {
                 let last = applicable.min(self.memory.base().index);
-                match stored_entries(&*self.storage, first, last, bytes_left) {
+                match stored_entries(&*self.storage, first, last, max_bytes.min(CHUNK_BYTES)) {
                     Err(error) if error.is_temporary() => {
                         self.awaits_retry = true;
                         break;
                     }
-                    run => run.inspect_err(|_| self.applying = before)?,
+                    run => run?,
                 }
             };
             let mut weight = run.bytes();
@@ -92,6 +98,12 @@ impl Log {
             self.record_applying(bytes);
         }
         Ok(())
+    }
+
+    /// Limits the memory of entries that wait for a slow state machine. They are read back from storage.
+    #[cold]
+    fn release_backlog(&mut self) {
+        self.memory.release(self.applicable(), self.max_applying_bytes.max(self.max_bytes_in_memory));
     }
 
     /// Handles `error`, with which the next entries could not be read. If storage has compacted them, for example because

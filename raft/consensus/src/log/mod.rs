@@ -11,7 +11,7 @@
 //! durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as shared
 //! [runs](in_memory), so that writing, sending and applying them copies nothing. [`unstable`] tracks which of them are
 //! being written, and [`applying`] which of them the state machine has not applied yet. `Log::check` states what is true
-//! of these positions.
+//! of these positions. If the state machine is far behind, its next entries are in storage only.
 
 mod applying;
 pub(crate) mod in_memory;
@@ -32,7 +32,7 @@ use super::{
 };
 use in_memory::InMemoryLog;
 
-/// How much of the log is searched at a time. This way, a long log that waits to be applied is never in memory as a
+/// How much of the log is read at a time. This way, a long log that waits to be applied is never in memory as a
 /// whole.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -62,7 +62,7 @@ pub(super) struct Log {
     /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed out before may
     /// still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
-    /// Whether the next entry to apply was [damaged](StorageError::Damaged) in this tick.
+    /// Whether the next entry to apply could not be read in this tick.
     awaits_retry: bool,
     storage: Box<dyn Storage>,
 }

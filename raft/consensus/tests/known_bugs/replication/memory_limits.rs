@@ -8,7 +8,8 @@ use std::sync::{
 use harness::Cluster;
 use quorate_consensus::{
     ChangeStep, ConfChange, Config, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage,
-    NodeId, ProgressState, Proposal, RaftState, RawNode, Snapshot, StateRole, Storage, StorageError, Term,
+    NodeId, ProgressState, Proposal, RaftState, RawNode, Snapshot, StateRole, Storage, StorageError,
+    StorageWriter, Term,
 };
 use slog::{Discard, Logger, o};
 
@@ -99,4 +100,37 @@ fn h11_window_of_large_entries() {
     cluster.heal();
     cluster.pass(4);
     assert_eq!(cluster.applied(3).len(), 100);
+}
+
+/// An earlier version of this library kept all entries in memory until they were applied.
+#[test]
+fn backlog_of_a_slow_state_machine_is_read_back_from_storage() {
+    let mut disk = MemStorage::with_voters([NodeId(1)]);
+    let most = Arc::new(AtomicUsize::new(0));
+    let storage = WatchedDisk { disk: disk.clone(), most: Arc::clone(&most) };
+    let mut node = RawNode::new(Config::new(NodeId(1), 1), storage, Logger::root(Discard, o!())).unwrap();
+    let command = quorate_consensus::Bytes::from(vec![0; 1_000_000]);
+    let mut dispatched = 0;
+    node.campaign().unwrap();
+    for _ in 0..500 {
+        while node.has_ready() {
+            let ready = node.ready().unwrap();
+            disk.write(&ready).unwrap();
+            dispatched += ready.commands().count();
+            node.advance_append_async(&ready);
+            node.on_persist_ready(ready.number);
+        }
+        node.propose(command.clone()).unwrap();
+    }
+    let mut read_back = 0;
+    while node.has_ready() {
+        let ready = node.ready().unwrap();
+        disk.write(&ready).unwrap();
+        dispatched += ready.commands().count();
+        read_back += most.swap(0, Ordering::Relaxed) / command.len();
+        node.advance(ready);
+    }
+    assert_eq!(dispatched, 500);
+    // The state machine has had 64 MiB, and the log as much. Only one read counts for each `Ready`.
+    assert!(read_back >= 500 - 2 * 68, "{read_back}");
 }
