@@ -114,7 +114,8 @@ impl Driver {
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
         let applier = Applier::new(state_machine, recovered);
         applier.activity.on_applied(index);
-        let compaction = Compaction::new(context.options.compact_after_bytes, seed, snapshot_index, index);
+        let mut compaction = Compaction::new(context.options.compact_after_bytes, seed, snapshot_index);
+        compaction.count_stored(&log, index)?;
         let saver = Arc::new(Mutex::new(storage.snapshot_saver()));
         let driver = Self {
             outbox: Vec::new(),

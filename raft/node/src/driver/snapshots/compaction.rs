@@ -11,13 +11,16 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use crate::{
-    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot},
+    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot, Storage, StorageError},
     options::Options,
     writer::WriteJob,
 };
 
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
+
+/// How much of the stored log is read at a time.
+const READ_BYTES: usize = 1 << 20;
 
 /// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each retry.
 const RETRY_TIMEOUTS: u64 = 10;
@@ -57,15 +60,14 @@ struct CompactionPoint {
 }
 
 impl Compaction {
-    /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot, and
-    /// `applied` the last entry that the state machine contains.
-    pub(crate) fn new(after_bytes: usize, seed: u64, snapshot_index: LogIndex, applied: LogIndex) -> Self {
+    /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot.
+    pub(crate) fn new(after_bytes: usize, seed: u64, snapshot_index: LogIndex) -> Self {
         let mut compaction = Self {
             after_bytes: after_bytes as u64,
             rng: Pcg64::seed_from_u64(seed),
             due_after: 0,
             dispatched_bytes: 0,
-            points: VecDeque::from([CompactionPoint { index: applied, dispatched_bytes: 0 }]),
+            points: VecDeque::from([CompactionPoint { index: snapshot_index, dispatched_bytes: 0 }]),
             snapshot_index,
             is_in_progress: false,
             is_urgent: false,
@@ -75,6 +77,18 @@ impl Compaction {
         };
         compaction.draw_due_after(compaction.after_bytes);
         compaction
+    }
+
+    /// Counts the entries up to `applied`, which a state on disk has got in earlier runs. Otherwise a node
+    /// that is restarted often would never compact its log.
+    pub(crate) fn count_stored(&mut self, log: &impl Storage, applied: LogIndex) -> Result<(), StorageError> {
+        let mut next = self.snapshot_index.next();
+        while next <= applied {
+            let entries = log.entries(next, applied, READ_BYTES)?;
+            self.on_dispatched(entries.bytes());
+            next = entries.last_id().map_or(applied, |last| last.index).next();
+        }
+        Ok(())
     }
 
     /// Draws when the next snapshot is due, at random between three and five quarters of `after_bytes`. All nodes apply
@@ -270,7 +284,7 @@ mod tests {
     use crate::consensus::{Config, MemStorage, Membership, RawNode, StorageWriter, discard_logger};
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
-        Compaction::new(after_bytes, 1, kept, kept)
+        Compaction::new(after_bytes, 1, kept)
     }
 
     #[test]
@@ -325,7 +339,7 @@ mod tests {
     #[test]
     fn snapshot_threshold_is_jittered_between_nodes() {
         let moments = |seed| {
-            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO, LogIndex::ZERO);
+            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO);
             let mut is_due = |index: &u64| {
                 compaction.on_dispatched(100);
                 let is_due = compaction.take_due(LogIndex(*index));

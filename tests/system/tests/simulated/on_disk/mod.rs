@@ -289,3 +289,18 @@ fn a_leader_whose_state_on_disk_hangs_transfers_its_leadership() {
         assert_eq!(call.wait(TIMEOUT), Ok(2));
     });
 }
+
+#[test]
+fn log_is_compacted_although_no_run_writes_enough() {
+    simulate(|| {
+        let mut snapshots = 0;
+        for _ in 0..12 {
+            let server = start(lone_server().configure(|config| config.node.compact_after_bytes = 64_000));
+            server.call(add(&"x".repeat(40_000))).unwrap();
+            sleep(SECOND);
+            snapshots += server.status().unwrap().counters.snapshots_made;
+            server.stop().unwrap();
+        }
+        assert_eq!(snapshots, 6);
+    });
+}
