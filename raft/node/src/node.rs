@@ -105,9 +105,9 @@ impl<S> Node<S> {
         self.handle.clone()
     }
 
-    /// Stops the node and waits until no thread works for it any more. By then, all writes and committed entries that the
-    /// threads had received are processed, every waiting client has its outcome, and the storage and the transport are
-    /// dropped.
+    /// Stops the node and waits until no thread works for it any more. By then, every waiting client has its
+    /// outcome, and the storage and the transport are dropped. A backlog of committed entries stays in the log,
+    /// and is applied after the next start.
     ///
     /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election timeout.
     /// The node refuses new requests, and waits for the outcome of those that it has accepted. This takes at most

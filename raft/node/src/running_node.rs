@@ -234,7 +234,7 @@ impl RunningNode {
         }
     }
 
-    /// Stops the node. The writer and the applier still execute the jobs that they have, but after a failure the applier does not.
+    /// Stops the node. The writer still executes the jobs that it has. The applier ends after its time slice.
     pub(super) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
         let (logger, has_failed) =
             (self.driver.context.logger(), !matches!(reason, StopReason::Requested | StopReason::Removed));
@@ -258,7 +258,8 @@ impl RunningNode {
             // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.
             self.applier.give_up();
         }
-        if self.applier.queue.push(&mut vec![ApplyJob::Sync]) | self.applier.queue.close() {
+        drop(self.applier.queue.with_jobs(mem::take));
+        if self.applier.queue.push(&mut vec![ApplyJob::Stop]) | self.applier.queue.close() {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         if let WriteMode::Thread(task) = &self.writer {

@@ -58,6 +58,8 @@ pub(crate) enum ApplyJob {
     BeginSnapshot(Box<SnapshotPlan>),
     /// Make the commits of a state machine that stores its state itself durable.
     Sync,
+    /// Like `Sync`, but first give up the backlog and its clients. The entries stay in the log.
+    Stop,
 }
 
 /// A query. Only the applier needs its type.
@@ -174,6 +176,12 @@ impl<S: Machine> Applier<S> {
         {
             self.waiters.lock().queries.push_back((query, waiter));
         }
+        if queue.with_jobs(|jobs| matches!(jobs.front(), Some(ApplyJob::Stop))) {
+            self.backlog.clear();
+            let waiters = std::mem::take(&mut *self.waiters.lock());
+            // This calls the clients' callbacks, so it must not hold the lock.
+            drop(waiters);
+        }
         // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
         let mut due = queue.with_jobs(|jobs| jobs.len());
         let mut for_queries = TimeSlice::new(slice);
@@ -242,7 +250,7 @@ impl<S: Machine> Applier<S> {
                 let write = self.begin_snapshot(&plan)?;
                 report.snapshot_task = Some(SnapshotTask { plan: *plan, write });
             }
-            ApplyJob::Sync => {
+            ApplyJob::Sync | ApplyJob::Stop => {
                 self.begin(Call::Sync, report)?;
                 self.state_machine.sync()?;
             }

@@ -137,3 +137,22 @@ fn stop_does_not_wait_for_the_end_of_a_snapshot() {
         takes(AT_ONCE, || nodes.take(N1).stop().unwrap());
     });
 }
+
+#[test]
+fn stop_leaves_a_backlog_of_commands_in_the_log() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        let journal = nodes.journal(N1);
+        let batch = nodes.handle(N1).propose_all(["slow"; 10]);
+        sleep(TICK);
+        let later = nodes.handle(N1).propose("later");
+        sleep(TICK);
+        // Only the command that has begun is finished.
+        takes(SECOND..2 * SECOND, || nodes.take(N1).stop().unwrap());
+        assert_eq!(outcome(batch), Outcome::Unknown(UnknownReason::Stopped));
+        assert_eq!(outcome(later), UNKNOWN);
+        nodes.start_node(N1);
+        sleep(25 * SECOND);
+        assert_eq!([journal.lines().len(), nodes.journal(N1).lines().len()], [1, 11]);
+    });
+}
