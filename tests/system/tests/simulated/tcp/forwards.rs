@@ -70,3 +70,15 @@ fn outcome_is_definite_behind_a_backlog_of_the_leader() {
         outcome(backlog).applied().unwrap();
     });
 }
+
+/// This is a limit that the guide lists.
+#[test]
+fn transfer_fails_behind_a_backlog_that_takes_longer_than_an_election_timeout() {
+    simulate(|| {
+        throttle(100_000_000 / 8);
+        let (nodes, leader) = over_tcp(&defaults(), |_| {});
+        let backlog = nodes.handle(leader).propose_all(vec!["x".repeat(1 << 20); 10]);
+        assert!(matches!(outcome(nodes.handle(leader).transfer_leader(next(leader))), Outcome::Refused(_)));
+        outcome(backlog).applied().unwrap();
+    });
+}
