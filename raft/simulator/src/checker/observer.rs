@@ -67,6 +67,12 @@ impl Checker {
         self.applied.get(&(host, group)).copied().unwrap_or_default()
     }
 
+    /// Returns whether the latest change of a group has left this server without a vote.
+    pub(crate) fn has_lost_vote(&self, id: GroupId, server: NodeId) -> bool {
+        let latest = self.groups.get(&id).and_then(|group| group.memberships.values().next_back());
+        latest.is_some_and(|membership| membership.voters.nodes().all(|node| id.server_of(node) != server))
+    }
+
     /// Returns whether any group has ever made a replica on this server a voter.
     pub(crate) fn has_got_vote(&self, server: NodeId) -> bool {
         self.groups.iter().any(|(id, group)| {

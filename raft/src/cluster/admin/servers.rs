@@ -11,6 +11,7 @@ use crate::{
     cluster::{ClusterAgent, reconciler::CatchUp},
     consensus::NodeId,
     group::{MAIN_NAME, METADATA_NAME},
+    health::Kind,
     metadata::{
         ClusterMetadata, Member, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand,
         MetadataReply,
@@ -147,9 +148,10 @@ impl ClusterAgent {
             // The vote waits until the server has caught up, also in the named groups.
             let consequence = format!("{node} cannot get a vote, because it is not healthy");
             self.preflight(blocked_on, |health| {
-                [MAIN_NAME, METADATA_NAME]
-                    .iter()
-                    .try_for_each(|group| check_healthy(health, node, group, &consequence))
+                [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| match health.problem(node, group) {
+                    Some(Unhealthy::Condition(condition)) if condition.kind == Kind::CatchingUp => Ok(()),
+                    _ => check_healthy(health, node, group, &consequence),
+                })
             })?;
             self.commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
         }

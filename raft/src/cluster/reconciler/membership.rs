@@ -12,11 +12,13 @@ use super::{
     plan::{DesiredMembers, Observed, Step},
 };
 use crate::{
-    cluster::{ClusterAgent, RESPONSE_TIMEOUT},
+    admin::ReplicaStatus,
+    cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
     node::Outcome,
+    protocol::AdminRequest,
     replica::Replica,
     task::{any, sleep, timeout},
     util::backoff::Backoff,
@@ -39,14 +41,15 @@ pub(in crate::cluster) fn desired_members(
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let members = &metadata.members;
-    // A server stops when it learns that it was removed, so the replicas of other groups must leave it first. One whose
-    // data are lost is gone anyway.
+    // A server stops when it learns that it was removed, so it stays until the replicas of other groups have
+    // left it. It has no vote meanwhile, because it may be dead. One whose data are lost is gone anyway.
     let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
+    let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
     Some(DesiredMembers {
         voters: members.matching(Member::is_voter).collect(),
         joining: members.matching(Member::awaits_vote).collect(),
-        learners: members.learners().collect(),
-        kept: leaving.filter(|server| metadata.groups.has_replicas_on(*server)).collect(),
+        learners: members.learners().chain(leaving).collect(),
+        kept: Vec::new(),
     })
 }
 
@@ -86,7 +89,7 @@ pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Me
 pub(super) struct MembershipTask {
     cluster: Arc<ClusterAgent>,
     replica: Arc<Replica>,
-    /// The entry that each learner must receive before it is promoted.
+    /// The entry that each learner must receive and apply before it is promoted.
     targets: BTreeMap<NodeId, LogIndex>,
     /// For a vote on the metadata, a server must also catch up in all its other groups.
     catch_ups: BTreeMap<NodeId, CatchUp>,
@@ -221,10 +224,18 @@ impl MembershipTask {
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
         }
-        Ok((
-            node,
-            has_log && (group != GroupId::METADATA || catch_up.blocker(&self.cluster, node).await.is_none()),
-        ))
+        Ok((node, has_log && self.has_applied(node, catch_up).await))
+    }
+
+    /// Returns whether a learner that has received the log has also applied it.
+    async fn has_applied(&self, node: NodeId, catch_up: &mut CatchUp) -> bool {
+        let group = self.replica.group;
+        if group == GroupId::METADATA {
+            return catch_up.blocker(&self.cluster, node).await.is_none();
+        }
+        let status = self.cluster.ask(node, AdminRequest::ReplicaStatus(group), PROBE_TIMEOUT).await;
+        let applied = status.map(|status: ReplicaStatus| LogIndex(status.applied));
+        self.replica.failed_at().is_some() || applied.as_ref() >= self.targets.get(&node)
     }
 
     /// Changes the membership, and waits until that is settled.

@@ -17,7 +17,7 @@ pub(in crate::cluster) struct DesiredMembers {
     /// These are learners, even if they are not running, and are not promoted. A voter among them is demoted when it
     /// would otherwise be removed.
     pub(super) learners: Vec<NodeId>,
-    /// These are neither added nor removed for now.
+    /// These voters are not removed for now.
     pub(super) kept: Vec<NodeId>,
 }
 
@@ -26,7 +26,7 @@ pub(in crate::cluster) struct DesiredMembers {
 pub(super) struct Observed {
     /// The replicas that have just responded.
     pub(super) running: BTreeSet<NodeId>,
-    /// The learners that have received the log. For the metadata, they must have caught up in all groups.
+    /// The learners that have applied the log. For the metadata, they must have caught up in all groups.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
@@ -74,8 +74,7 @@ impl DesiredMembers {
             |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
         let candidates: Vec<_> = self.wanted().filter(is_learner).collect();
         let learners_beside = |voters: &[NodeId], candidates: &[NodeId]| -> Vec<_> {
-            let kept = self.kept.iter().filter(|node| membership.learners.contains(node));
-            let learners = candidates.iter().chain(&self.learners).chain(kept);
+            let learners = candidates.iter().chain(&self.learners);
             learners.copied().filter(|node| !voters.contains(node)).collect()
         };
         let learners = learners_beside(voters, &candidates);

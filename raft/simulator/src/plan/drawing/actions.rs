@@ -435,6 +435,7 @@ impl Drawing<'_> {
         let during = self.pick(&[
             AdminOp::Remove(other),
             AdminOp::Remove(other),
+            AdminOp::Remove(target),
             AdminOp::Demote(other),
             any,
             of_group,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate::GroupId;
+
 use crate::{
     plan::{AdminOp, Fault, PowerLoss, Target, Via},
     servers::{
@@ -75,6 +77,7 @@ pub(super) fn outage(
     servers.sort_by_key(|at| *at != first);
     let learners = if cluster.random.per_mille(700) { cluster.hosts.learners() } else { Vec::new() };
     let stopped = &[&servers[..count], &learners].concat();
+    let first_node = cluster.hosts[servers[0]].status().map(|status| status.node);
     for at in stopped {
         let power = if cluster.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
         cluster.hosts.keep_down(*at, power);
@@ -86,6 +89,13 @@ pub(super) fn outage(
         operate_during_outage(cluster, group, during, via, &servers[count..])?;
     }
     check_service(cluster, &groups)?;
+    // Its removal may wait for a named group. That must not make the metadata weaker than the main group.
+    cluster.expect(|cluster| {
+        let node = first_node?;
+        let has_left = |group| cluster.context.lock().checker.has_lost_vote(group, node);
+        (has_left(GroupId::MAIN) && !has_left(GroupId::METADATA))
+            .then(|| format!("{node} has left the main group, and still votes on the metadata"))
+    })?;
     if is_complete && count == 1 && cluster.operators.is_removing(servers[0]) {
         cluster.expect(|cluster| cluster.operators.unfinished())?;
     }

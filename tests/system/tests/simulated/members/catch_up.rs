@@ -98,3 +98,40 @@ fn join_ends_under_steady_writes() {
         writers.into_iter().for_each(|join| join());
     });
 }
+
+/// A fourth server gets its replica of a named group only when another server leaves.
+#[test]
+fn server_that_dies_while_it_takes_the_groups_of_a_dead_member_is_harmless() {
+    simulate(|| {
+        let addresses = addresses::<4>();
+        let servers = cluster(addresses.first_chunk::<3>().unwrap());
+        let groups = servers.each_ref().map(|server| start_on(server, "orders"));
+        groups[0].call(add("a")).unwrap();
+        servers[2].stop().unwrap();
+        let joiner = start_one(server(&addresses[3]).join(&addresses[0]));
+        let _group = start_on(&joiner, "orders");
+        servers[0].admin().promote("n4").wait(TIMEOUT).unwrap();
+        let hold = Hold::new("a");
+        let mut removal = servers[0].admin().remove("n3");
+        assert!(matches!(removal.wait(5 * SECOND), Err(AdminError::InProgress(_))));
+        assert!(!groups[0].status().unwrap().core.membership.voters.contains(NodeId(4)));
+        assert!(matches!(joiner.stop(), Err(StopReason::Hung(_))));
+        drop(hold);
+        servers[0].admin().remove("n4").wait(TIMEOUT).unwrap();
+        removal.wait(TIMEOUT).unwrap();
+    });
+}
+
+#[test]
+fn promotion_waits_for_a_read_replica_that_is_far_behind() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let first = start_one(server(&addresses[0]));
+        for _ in 0..300 {
+            first.call(add(SLOW)).unwrap();
+        }
+        let replica = start_one(server(&addresses[1]).join(&addresses[0]).learner());
+        first.admin().promote("n2").wait(2 * TIMEOUT).unwrap();
+        assert!(replica.server_status().main.applied > 300);
+    });
+}
