@@ -288,7 +288,7 @@ impl Serialize for Body<'_> {
             }
             Message::Propose { proposals } => body.serialize_entry("entries", &proposals.len())?,
             Message::ProposeAccepted { sequences, .. } => {
-                body.serialize_entry("accepted", &sequences.len())?
+                body.serialize_entry("accepted", &sequences.len())?;
             }
             Message::ProposeRefused { sequences, .. } => body.serialize_entry("refused", &sequences.len())?,
             // The token only has a meaning for the reader, so it is left out.

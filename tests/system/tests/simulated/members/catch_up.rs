@@ -74,6 +74,7 @@ fn promotion_waits_until_the_read_replica_has_applied_the_log() {
         drop(hold);
         promotion.wait(TIMEOUT).unwrap();
         query().unwrap();
+        assert_eq!(replica.query(count("a")), Ok(1));
     });
 }
 
