@@ -234,7 +234,8 @@ impl RunningNode {
         }
     }
 
-    /// Stops the node. The writer still executes the jobs that it has. The applier ends after its time slice.
+    /// Stops the node. The writer still executes its jobs. The applier gets one more time slice, except after
+    /// a failure.
     pub(super) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
         let (logger, has_failed) =
             (self.driver.context.logger(), !matches!(reason, StopReason::Requested | StopReason::Removed));
@@ -258,7 +259,6 @@ impl RunningNode {
             // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.
             self.applier.give_up();
         }
-        drop(self.applier.queue.with_jobs(mem::take));
         if self.applier.queue.push(&mut vec![ApplyJob::Stop]) | self.applier.queue.close() {
             tasks.applies.push(Arc::clone(&self.applier));
         }

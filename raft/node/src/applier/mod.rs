@@ -58,7 +58,7 @@ pub(crate) enum ApplyJob {
     BeginSnapshot(Box<SnapshotPlan>),
     /// Make the commits of a state machine that stores its state itself durable.
     Sync,
-    /// Like `Sync`, but first give up the backlog and its clients. The entries stay in the log.
+    /// The last `Sync`. Earlier jobs get one more time slice. The rest of their entries stays in the log.
     Stop,
 }
 
@@ -176,12 +176,7 @@ impl<S: Machine> Applier<S> {
         {
             self.waiters.lock().queries.push_back((query, waiter));
         }
-        if queue.with_jobs(|jobs| matches!(jobs.front(), Some(ApplyJob::Stop))) {
-            self.backlog.clear();
-            let waiters = std::mem::take(&mut *self.waiters.lock());
-            // This calls the clients' callbacks, so it must not hold the lock.
-            drop(waiters);
-        }
+        let is_last = queue.with_jobs(|jobs| matches!(jobs.back(), Some(ApplyJob::Stop)));
         // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
         let mut due = queue.with_jobs(|jobs| jobs.len());
         let mut for_queries = TimeSlice::new(slice);
@@ -198,6 +193,15 @@ impl<S: Machine> Applier<S> {
             self.apply(&mut for_entries, &mut report)?;
         }
         self.end_batch(&mut report)?;
+        if is_last {
+            self.backlog.clear();
+            let waiters = std::mem::take(&mut *self.waiters.lock());
+            // This calls the clients' callbacks, so it must not hold the lock.
+            drop(waiters);
+            if let Some(stop) = queue.abandon().pop_back() {
+                self.execute(stop, &mut report)?;
+            }
+        }
         report.failure = self.state_machine.failure().cloned();
         if report.applied.is_some() {
             report.status = self.state_machine.status();

@@ -147,12 +147,12 @@ fn stop_leaves_a_backlog_of_commands_in_the_log() {
         sleep(TICK);
         let later = nodes.handle(N1).propose("later");
         sleep(TICK);
-        // Only the command that has begun is finished.
-        takes(SECOND..2 * SECOND, || nodes.take(N1).stop().unwrap());
+        // The command that has begun is finished, and the last time slice begins another one.
+        takes(3 * SECOND..4 * SECOND, || nodes.take(N1).stop().unwrap());
         assert_eq!(outcome(batch), Outcome::Unknown(UnknownReason::Stopped));
         assert_eq!(outcome(later), UNKNOWN);
         nodes.start_node(N1);
         sleep(25 * SECOND);
-        assert_eq!([journal.lines().len(), nodes.journal(N1).lines().len()], [1, 11]);
+        assert_eq!([journal.lines().len(), nodes.journal(N1).lines().len()], [2, 11]);
     });
 }
