@@ -20,7 +20,7 @@ const MORE: usize = 170;
 /// Each group has a replica on each of three servers.
 const REPLICAS: usize = 3;
 
-/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 11,100 bytes,
+/// The most heap memory that a quiesced replica may need, without the allocator's own data. It needs about 11,700 bytes,
 /// and runs differ by a few hundred. According to `heaptrack`, the bytes are for about these parts:
 ///
 /// - 3,300: the `RunningNode`, which contains the core, the driver and the main loop;
@@ -29,7 +29,7 @@ const REPLICAS: usize = 3;
 /// - 1,500: the server's `ReplicaSlot`, its conditions, and what the watchdog knows about it;
 /// - 1,000: the group in the log's index and in the placement table;
 /// - 400: the `Group` that the program holds, with its session;
-/// - 2,000: many small allocations, such as the first entries, and the growth of buffers that all groups share.
+/// - 2,600: many small allocations, such as the first entries, and the growth of buffers that all groups share.
 const BYTES_MAX: usize = 12_000;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -55,6 +55,10 @@ fn a_quiesced_replica_needs_little_memory() {
     let first = open("1").start(Empty).unwrap();
     let [second, third] =
         ["2", "3"].map(|name| open(name).join(first.server_status().address).start(Empty).unwrap());
+    // Otherwise the result would vary with the moment at which the joins end.
+    for server in ["n2", "n3"] {
+        first.admin().promote(server).wait(TIMEOUT).unwrap();
+    }
     let servers = [first, second, third];
 
     let mut replicas: Vec<Group<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);

@@ -208,6 +208,9 @@ impl RawNode {
     /// Advances the node's clock by one tick. All timeouts in [`Config`] are counted in ticks.
     pub fn tick(&mut self) {
         self.call(Raft::tick);
+        // A program may have thousands of idle nodes, which should not keep the room of empty queues.
+        self.unverified_votes.shrink_to_fit();
+        self.raft.outbox.held.shrink_to_fit();
     }
 
     /// Proposes a command. A leader appends it to its log, and a follower forwards it to the leader.

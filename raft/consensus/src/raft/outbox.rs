@@ -11,7 +11,7 @@ pub(crate) struct Outbox {
     pub(crate) immediate: Vec<Envelope>,
     /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true. On a follower, this
     /// usually is one acknowledgement.
-    held: VecDeque<(u64, Envelope)>,
+    pub(crate) held: VecDeque<(u64, Envelope)>,
     /// All writes up to this number are durable.
     pub(crate) persisted: u64,
 }
