@@ -7,7 +7,7 @@
 //! overflow, or by a panic with `panic = "abort"`.
 //!
 //! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
-//! its start. Only during that time does a replica write its [`Marker`] into the file. It does not sync the file, because the
+//! its start. Only during that time does a replica write its [`Marker`] into the file. It does not sync a marker, because the
 //! operating system keeps what a process has written. After a start that finds any marker, the markers name single calls.
 //!
 //! A call during which the process has ended is a **suspect** until it returns. One end is not enough to blame it, because the
@@ -199,11 +199,12 @@ impl CrashLoopDetector {
     }
 
     fn set(&mut self, marker: Option<Marker>) {
-        if mem::replace(&mut self.written, marker) == marker {
+        let before = mem::replace(&mut self.written, marker);
+        if before == marker {
             return;
         }
-        // Without a sync, a power failure could bring back a marker that makes the next start refuse a call.
-        let syncs = marker.is_none() && !self.suspects.is_empty();
+        // Without a sync, a power failure could bring back the marker of a call that has returned long ago.
+        let syncs = marker.is_none() && matches!(before, Some(Marker::Call(_)));
         let _written = self.applying.write(self.group, syncs, |record| {
             if let Some(Marker::Call(returned)) = mem::replace(&mut record.marker, marker) {
                 record.suspects.retain(|it| *it != returned && it.index >= returned.index);

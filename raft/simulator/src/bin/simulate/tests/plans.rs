@@ -35,6 +35,9 @@ stored! {
     /// A group was removed and created again after a backup. The simulated client got a handle of the newer group from old
     /// servers, and kept it, although that group counts as removed in the restored cluster.
     old_servers_show_a_group_newer_than_the_backup,
+    /// A power failure brought back the marker of a call that had returned. After a second one, the server
+    /// blamed that call for ending the process.
+    power_failure_revives_a_marker,
     /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it, and so differed.
     recovered_state_has_a_lost_entry,
     /// A repair waited for the answer of a server that was replaced.
