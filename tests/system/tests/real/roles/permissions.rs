@@ -50,6 +50,7 @@ const PEER_REQUESTS: Variants = &[
     ("summaries", SERVER),
     ("entries", SERVER),
     ("state", SERVER),
+    ("progress", SERVER),
 ];
 
 const GROUP_REQUESTS: Variants = &[
