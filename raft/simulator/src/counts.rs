@@ -39,6 +39,7 @@ counts! {
     JointConfigurations = "joint configurations",
     Transfers = "leadership transfers done",
     Commands = "commands applied for clients",
+    CommandsTimed = "commands timed beside a slow follower",
     CommandsUnknown = "commands whose outcome is unknown",
     CommandsRefused = "commands refused",
     RequestsForbidden = "requests of a hostile client refused",

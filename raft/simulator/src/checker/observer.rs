@@ -11,7 +11,7 @@ use quorate_consensus::tracer::{Call, Tracer};
 use super::{Checked, Group, STATE_MACHINE_SAFETY, View};
 use crate::{
     counts::Count,
-    os::Process,
+    os::{Process, heap},
     servers::shared::{Context, Shared},
     trace::What,
     violation::ensure,
@@ -28,6 +28,8 @@ pub(crate) struct Checker {
     damaged: BTreeSet<usize>,
     /// The machines that have an old copy of their directory.
     restored: BTreeSet<usize>,
+    /// The last node that has given up its leader, or its leadership, without hearing of a later term.
+    pub(crate) lost_leader: Option<(usize, GroupId)>,
 }
 
 impl Checker {
@@ -57,6 +59,12 @@ impl Checker {
     /// Records that the process on a machine has ended.
     pub(crate) fn on_exit(&mut self, host: usize) {
         self.nodes.retain(|(at, _), _| *at != host);
+    }
+
+    /// Returns the machine of the latest leader of a group, and its term.
+    pub(crate) fn leader(&self, group: GroupId) -> Option<(usize, Term)> {
+        let leaders = self.nodes.iter().filter(|((_, id), node)| *id == group && node.is_leader);
+        leaders.map(|((host, _), node)| (*host, node.hard_state.term)).max_by_key(|(_, term)| *term)
     }
 
     pub(crate) fn commit(&self, group: GroupId) -> LogIndex {
@@ -220,6 +228,12 @@ impl Observer {
 
 impl Tracer for Observer {
     fn after(&mut self, call: &Call<'_>, raw: &RawNode, last: EntryId) {
+        heap::uncounted(|| self.observe(call, raw, last));
+    }
+}
+
+impl Observer {
+    fn observe(&mut self, call: &Call<'_>, raw: &RawNode, last: EntryId) {
         // The threads of a killed process still run for a moment.
         if !self.process.is_alive() {
             return;
@@ -230,6 +244,9 @@ impl Tracer for Observer {
         let (shared, term) = (&mut *context.lock(), node.hard_state.term);
         if let Err(broken) = self.check(shared, call, raw, node) {
             shared.violation.get_or_insert(broken.seen(context.now(), self.group.0 as usize, Some(node.id)));
+        }
+        if leader.is_none() && matches!(self.leadership, Some((Some(_), _, before)) if before == term) {
+            shared.checker.lost_leader = Some((self.host, self.group));
         }
         if self.leadership.replace((leader, role, term)) != Some((leader, role, term)) {
             self.record(shared, node.id, What::Role { term, role, leader });

@@ -278,7 +278,7 @@ impl Drop for OpenFile {
             *count -= 1;
             if *count == 0 {
                 machine.handles.remove(&self.file);
-                machine.drop_nameless();
+                crate::os::heap::uncounted(|| machine.drop_nameless());
             }
         }
     }

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use quorate::log::{File, FileSystem, OpenMode};
 
 use super::{
+    heap,
     kernel::{self, Kernel, nanos},
     scheduler::block,
 };
@@ -55,7 +56,7 @@ impl ProcessFiles {
         if kernel::try_with(|kernel| kernel.processes[self.process].is_killed) != Some(false) {
             return Err(io::Error::other("the process was killed"));
         }
-        let result = operation();
+        let result = heap::uncounted(operation);
         if result.is_err() && self.disk.is_down() {
             // The disk was told to crash in this operation. The thread must not see the error, so it unwinds here.
             let now = kernel::with(|kernel| {
@@ -121,6 +122,13 @@ impl FileSystem for ProcessFiles {
 
 impl File for OpenFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let draw_end = |kernel: &mut Kernel| {
+            let time = (nanos(kernel.machines[self.owner.machine].read_time) * buffer.len() as u64) >> 20;
+            (time > 0).then(|| kernel.own_time() + time)
+        };
+        if let Some(end) = kernel::try_with(draw_end).flatten() {
+            block(None, Some(end));
+        }
         self.owner.call(|| self.file.read_at(buffer, offset))
     }
 
@@ -145,7 +153,7 @@ impl File for OpenFile {
     }
 
     fn evict(&self, offset: u64, length: u64) {
-        self.file.evict(offset, length);
+        heap::uncounted(|| self.file.evict(offset, length));
     }
 
     fn is_gone_from(&self, path: &Path) -> bool {

@@ -148,6 +148,11 @@ impl Machine {
         self.with(|machine| machine.sync_time = (min, max));
     }
 
+    /// Sets how long the disk needs to read a MiB. By default, reads take no time.
+    pub fn set_read_time(&self, time: Duration) {
+        self.with(|machine| machine.read_time = time);
+    }
+
     /// Makes both clocks run faster, or slower if the number is negative.
     pub fn set_clock_rate(&self, parts_per_million: i32) {
         // A clock that has stopped completely could not say when its timers are due.
@@ -263,6 +268,11 @@ impl Process {
     /// Has `observer` called for each node that the process starts.
     pub(crate) fn observe_nodes(&self, observer: impl Fn(GroupId, &mut RawNode) + 'static) {
         kernel::with(|kernel| kernel.processes[self.0].observer = Some(Rc::new(observer)));
+    }
+
+    /// Returns the largest size that its [heap](super::heap) has had, in bytes.
+    pub(crate) fn peak_heap_bytes(&self) -> u64 {
+        kernel::with(|kernel| kernel.processes[self.0].peak_heap_bytes.unsigned_abs())
     }
 
     /// Returns the machine on which the process runs.

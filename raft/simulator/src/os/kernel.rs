@@ -67,6 +67,8 @@ pub(super) struct MachineState {
     pub(super) is_on: bool,
     pub(super) disk: SimulatedFileSystem,
     pub(super) sync_time: (Duration, Duration),
+    /// The time in which the disk reads a MiB.
+    pub(super) read_time: Duration,
     pub(super) wall_clock_offset_ms: i64,
     pub(super) clock: Clock,
     pub(super) is_disk_stalled: bool,
@@ -79,6 +81,9 @@ pub(super) struct ProcessState {
     pub(super) is_killed: bool,
     pub(super) is_paused: bool,
     pub(super) allows_panics: bool,
+    /// The size of its heap, and the largest size when one of its threads has blocked.
+    pub(super) heap_bytes: i64,
+    pub(super) peak_heap_bytes: i64,
     /// The threads that could run if the process were not paused.
     pub(super) paused_threads: Vec<Slot>,
     pub(super) locals: Vec<(usize, Arc<dyn Any + Send + Sync>)>,
@@ -114,7 +119,7 @@ pub(super) fn with<R>(body: impl FnOnce(&mut Kernel) -> R) -> R {
 
 /// Like [`with`], but returns `None` after the end of the simulation.
 pub(super) fn try_with<R>(body: impl FnOnce(&mut Kernel) -> R) -> Option<R> {
-    KERNEL.with_borrow_mut(|kernel| kernel.as_mut().map(body))
+    super::heap::uncounted(|| KERNEL.with_borrow_mut(|kernel| kernel.as_mut().map(body)))
 }
 
 fn outside_of_simulation() -> ! {
@@ -198,6 +203,7 @@ impl Kernel {
             is_on: false,
             disk: SimulatedFileSystem::new(self.random.number()),
             sync_time: (Duration::from_micros(200), Duration::from_millis(2)),
+            read_time: Duration::ZERO,
             wall_clock_offset_ms: 0,
             clock: Clock::new(0),
             is_disk_stalled: false,

@@ -34,6 +34,7 @@ mod exit;
 mod failure;
 mod files;
 mod handles;
+pub(crate) mod heap;
 mod kernel;
 mod scheduler;
 mod sockets;

@@ -12,7 +12,7 @@ use generator::{Generator, Gn};
 use quorate::internals::panic_message;
 
 use super::{
-    Failure,
+    Failure, heap,
     kernel::{self, Kernel, Nanos},
     threads::{Key, MAIN, Owner, Slot},
 };
@@ -128,7 +128,13 @@ fn resume(slot: Slot) {
         all[slot].take()
     });
     let mut coroutine = coroutine.unwrap_or_else(|| Gn::<()>::new_opt(STACK_WORDS, run_threads));
-    coroutine.resume();
+    let process = kernel::with(|kernel| kernel.current_process());
+    let growth = heap::growth(|| _ = coroutine.resume());
+    kernel::with(|kernel| {
+        let process = &mut kernel.processes[process];
+        process.heap_bytes += growth;
+        process.peak_heap_bytes = process.peak_heap_bytes.max(process.heap_bytes);
+    });
     COROUTINES.with_borrow_mut(|all| all[slot] = Some(coroutine));
 }
 

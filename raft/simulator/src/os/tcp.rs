@@ -23,7 +23,7 @@ pub struct Link {
     pub min_latency: Duration,
     /// The longest time that a segment takes. The default is 300 µs.
     pub max_latency: Duration,
-    /// The bandwidth of each connection. The default is 1 GB/s.
+    /// The bandwidth, which all connections share: their segments wait in one queue. The default is 1 GB/s.
     pub bytes_per_second: u64,
     /// How many bytes can be written to a connection before the other end reads them. The default is 256 KiB.
     pub buffer_bytes: usize,
@@ -48,6 +48,8 @@ pub(super) struct Tcp {
     pub(super) names: BTreeMap<String, IpAddr>,
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
+    /// When each link has sent its earlier segments. With another bandwidth, it has another queue.
+    free_at: BTreeMap<(Route, u64), Nanos>,
     pub(super) blocked: BTreeSet<Route>,
     pub(super) refusing: BTreeSet<Route>,
     /// Both ends of each connection, until both are closed. Their descriptors differ in the lowest bit.
@@ -84,8 +86,6 @@ pub(super) struct Socket {
     in_flight: VecDeque<(Nanos, Segment)>,
     /// The bytes that this end has written and the other end has not read.
     pub(super) unread_bytes: usize,
-    /// When the link has finished sending the earlier segments.
-    link_free_at: Nanos,
     pub(super) has_received_fin: bool,
     pub(super) is_read_shut: bool,
     pub(super) is_write_shut: bool,
@@ -122,7 +122,6 @@ impl Socket {
             received: VecDeque::new(),
             in_flight: VecDeque::new(),
             unread_bytes: 0,
-            link_free_at: 0,
             has_received_fin: false,
             is_read_shut: false,
             is_write_shut: false,
@@ -163,12 +162,13 @@ impl Kernel {
     pub(super) fn send(&mut self, sender: Descriptor, segment: Segment) {
         let Some(route) = self.tcp.sockets.get(&sender).map(|socket| socket.route) else { return };
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
-        let duration = bytes as u64 * 1_000_000_000 / self.tcp.link(route).bytes_per_second.max(1);
+        let bandwidth = self.tcp.link(route).bytes_per_second.max(1);
         let latency = self.draw_latency(route);
         self.add_to_digest(bytes as u64);
         let Some(socket) = self.tcp.sockets.get_mut(&sender) else { return };
-        socket.link_free_at = socket.link_free_at.max(self.now) + duration;
-        let at = (socket.link_free_at + latency).max(socket.in_flight.back().map_or(0, |(at, _)| *at));
+        let free_at = self.tcp.free_at.entry((route, bandwidth)).or_default();
+        *free_at = (*free_at).max(self.now) + bytes as u64 * 1_000_000_000 / bandwidth;
+        let at = (*free_at + latency).max(socket.in_flight.back().map_or(0, |(at, _)| *at));
         socket.unread_bytes += bytes;
         socket.in_flight.push_back((at, segment));
         self.deliver_at(sender, at);

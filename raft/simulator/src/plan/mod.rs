@@ -8,6 +8,7 @@ mod conditions;
 mod corruption;
 mod drawing;
 mod fault;
+mod load;
 mod profile;
 mod serde_micros;
 mod settings;
@@ -27,6 +28,7 @@ pub use conditions::{ClientSettings, DiskSettings, NetworkConditions};
 pub use corruption::Corruption;
 pub(crate) use drawing::settings::for_catching_up;
 pub use fault::{Direction, Fault, PowerLoss};
+pub use load::{Load, SlowPart};
 pub use profile::{Profile, UnknownProfile};
 pub use settings::NodeSettings;
 pub use validate::PlanError;
@@ -65,6 +67,9 @@ pub struct Plan {
     /// repeats and reorders messages. A user's workload runs on servers in any case.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bare_nodes: bool,
+    /// Clients send large commands, and the only actions are orderly restarts. A user's workload replaces this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<Load>,
     /// Whether a thread waits for the leadership of the main group on each server. It always does with a user's workload.
     pub keeps_guard: bool,
     /// Servers, their admins and their clients each have the secret of their role, and a hostile client sends

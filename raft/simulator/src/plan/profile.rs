@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use super::{Plan, drawing};
 use crate::counts::Count;
 
-/// The kind of plan that is drawn from a seed. In every profile, the seed also draws the settings, and turns on a random
+/// The kind of plan that is drawn from a seed. In most profiles, the seed also draws the settings, and turns on a random
 /// subset of the faults of networks, processes, disks and clocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
@@ -28,6 +28,9 @@ pub enum Profile {
     Damage,
     /// Bare nodes, with a transport that loses, repeats and reorders messages.
     Nodes,
+    /// Large commands and states, slow links, one slow server and orderly restarts. It has no other faults, and
+    /// the default settings, with all limits in bytes divided by one number.
+    Heavy,
 }
 
 /// The error for a name that no profile has.
@@ -55,6 +58,7 @@ impl Profile {
         Self::Bugs,
         Self::Damage,
         Self::Nodes,
+        Self::Heavy,
     ];
 
     /// Returns its name, as on a command line.
@@ -70,6 +74,7 @@ impl Profile {
             Self::Bugs => "bugs",
             Self::Damage => "damage",
             Self::Nodes => "nodes",
+            Self::Heavy => "heavy",
         }
     }
 

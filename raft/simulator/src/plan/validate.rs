@@ -95,6 +95,11 @@ impl Plan {
         within("nodes.max_message_bytes", self.nodes.max_message_bytes as u64, MESSAGE_BYTES)?;
         short("fault_phase", self.fault_phase)?;
         lasting("liveness_phase", self.liveness_phase)?;
+        if let Some(load) = self.load {
+            within("load.command_bytes", load.command_bytes as u64, MESSAGE_BYTES)?;
+            within("load.keys", load.keys, (0, 1 << 20))?;
+            short("load.slow_time", load.slow_time)?;
+        }
         conditions("network", &self.network)?;
         for (number, group) in self.groups.iter().enumerate() {
             within(&format!("groups[{number}].voters"), group.voters.len() as u64, (0, NODES_MAX))?;

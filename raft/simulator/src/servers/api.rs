@@ -226,12 +226,18 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str), addres
     Server::open(directory).listen(address).insecure().configure(|config| {
         (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
         config.tcp.secret = secret(&context.plan, Role::Server);
+        config.disk.segment_bytes = nodes.segment_bytes;
+        if context.plan.load.is_some() {
+            // The same ratios as between the defaults.
+            config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
+            config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
+            return;
+        }
         config.node.overrides.session_limits = session_limits(&context.plan);
         config.join_timeout = JOIN_TIMEOUT;
         config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
         config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
         config.max_client_commands = client_window(&context.plan);
-        config.disk.segment_bytes = nodes.segment_bytes;
         config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
     })
 }
@@ -308,9 +314,10 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
         let (plan, state) = (&self.context.plan, (self.state)(group));
         let name = group_name(group).unwrap_or_default();
         let builder = self.server.group(name).on(on).timeout(Duration::from_secs(5)).configure(|config| {
-            config.node.compact_after_bytes =
-                config.node.compact_after_bytes.min(plan.nodes.compact_after_bytes);
-            config.node.keep_entries = config.node.keep_entries.min(plan.nodes.keep_entries);
+            if plan.load.is_some() {
+                // The same ratio as between the defaults.
+                config.node.compact_after_bytes = plan.nodes.compact_after_bytes / 8;
+            }
         });
         Ok(Arc::new(builder.start(state)?.with_timeout(plan.clients.timeout)))
     }

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{Replicated, typed::Digest};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
     load::{self, Blob, DatabaseLock},
@@ -48,12 +48,19 @@ pub(super) struct Contents {
     #[serde(skip)]
     pub(super) user_view: Option<UserView>,
     pub(super) blob: Blob,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "decode_slowly")]
+    values: BTreeMap<u64, Blob>,
     /// Only a state in memory stores this.
     pub(super) epoch: u64,
     pub(super) clock: Duration,
     lease_end: Duration,
     #[serde(skip)]
     pub(super) lock: DatabaseLock,
+}
+
+fn decode_slowly<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<u64, Blob>, D::Error> {
+    workload::delay_restore();
+    BTreeMap::deserialize(input)
 }
 
 /// The reply to every command: a summary of the state after it.
@@ -88,6 +95,8 @@ pub(super) enum Command {
     Lease(u64, Duration),
     /// Does the same as `Append`, and replaces the blob in the state.
     Store(u64, Blob),
+    /// Does the same as `Append`, and replaces the value with this key.
+    Put(u64, u64, Blob),
     /// Does the same as `Append`, but takes room in the log.
     Padded(u64, Blob),
     /// Does the same as `Append`, and adds this many bytes to the reply.
@@ -116,6 +125,7 @@ impl Command {
             | Self::AppendV2(number)
             | Self::Lease(number, _)
             | Self::Store(number, _)
+            | Self::Put(number, ..)
             | Self::Padded(number, _)
             | Self::Fetch(number, _)
             | Self::User(number, ..) => Some(*number),
@@ -186,6 +196,7 @@ impl Contents {
         match command {
             Command::Lease(_, lasts) => (view.has_lease, self.lease_end) = (true, self.clock + *lasts),
             Command::Store(_, blob) => self.blob = blob.clone(),
+            Command::Put(_, key, value) => drop(self.values.insert(*key, value.clone())),
             Command::Fetch(_, bytes) => {
                 return View { user_reply: Some(vec![1; *bytes].into()), ..view.clone() };
             }

@@ -17,6 +17,7 @@
 //! | `ledger`, `load`, `history` | the replicated state, what makes it slow or large, and the checks of its replies |
 //! | `workload` | a user's own state, in memory or on disk, its earlier program, and the work that it does on the leader |
 //! | `bare_nodes` | a second program for the same machines: a `Node` with a lossy transport |
+//! | `heavy` | a third one: servers with large data, and the bounds that they must keep |
 //! | `shared` | what all threads know together |
 
 #![expect(
@@ -30,6 +31,7 @@ mod checks;
 mod clients;
 mod cluster;
 mod database;
+mod heavy;
 mod history;
 mod hosts;
 mod injector;
@@ -92,6 +94,8 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, kee
         workload::install(Some(context.clone()), workloads);
         let _violated = if context.plan.bare_nodes {
             bare_nodes::run(&context)
+        } else if let Some(load) = context.plan.load {
+            heavy::run(&context, load)
         } else {
             ServerCluster::new(context).run()
         };

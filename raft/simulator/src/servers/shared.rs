@@ -66,6 +66,8 @@ pub(crate) struct Shared {
     pub(super) without_groups: Option<usize>,
     /// How long the state takes for each command, by the address of its machine.
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
+    /// The same for decoding a large state.
+    pub(super) restore_times: BTreeMap<IpAddr, Duration>,
     /// The first reply of a user's state to each command, by the group and the digest of all commands up to it.
     pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
     /// The advice of a leader to update the program of a new server, from its name on.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `actions`, `corruption` | the actions that a profile is about |
 //! | `faults` | the faults that all profiles have: each seed turns a random subset on |
+//! | `heavy` | the profile with large data |
 //! | `settings` | the configuration of the nodes |
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only a few profiles and faults need special treatment")]
@@ -11,6 +12,7 @@
 mod actions;
 mod corruption;
 mod faults;
+mod heavy;
 pub(super) mod settings;
 
 use std::time::Duration;
@@ -69,6 +71,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Damage, 1), (Move, 1),
         ],
         Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::Endure, 3), (Kind::CatchUp, 1)],
+        Profile::Heavy => &[],
         Profile::Nodes => &[(Transfer, 3), (Roles, 2), (Kind::CrashLoop, 1)],
         Profile::Membership => &[
             (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
@@ -82,6 +85,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
 pub(super) fn expected(profile: Profile) -> Vec<Count> {
     let own: &[Count] = match profile {
         Profile::Mixed => &[Count::SnapshotsInstalled, Count::Transfers, Count::Guards],
+        Profile::Heavy => &[Count::SnapshotsInstalled, Count::CommandsTimed],
         Profile::Bootstrap => &[Count::AdviceTaken],
         Profile::Membership => &[
             Count::ServersJoined,
@@ -122,6 +126,9 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
 
 /// Returns the plan of a profile for this seed.
 pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
+    if profile == Profile::Heavy {
+        return heavy::draw(seed, initial_members.unwrap_or(3));
+    }
     let mut random = Random::new(seed, &format!("servers of {profile}"));
     let drawn = INITIAL_MEMBERS[random.index(INITIAL_MEMBERS.len())];
     let voters = initial_members.unwrap_or(if profile == Profile::Mixed { 3 } else { drawn }).max(1);
@@ -145,6 +152,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         fault_phase: random.duration(Duration::from_secs(seconds.0), Duration::from_secs(seconds.1)),
         liveness_phase: LIVENESS_PHASE,
         bare_nodes: profile == Profile::Nodes,
+        load: None,
         keeps_guard: Random::new(seed, "guards").per_mille(500),
         secrets: Random::new(seed, "secrets").per_mille(500),
         groups: draw_groups(profile, voters, &mut random),

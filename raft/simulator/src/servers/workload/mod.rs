@@ -74,6 +74,7 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
     }
     plan.groups.truncate(named);
     (plan.bare_nodes, plan.keeps_guard, plan.on_disk) = (false, true, is_on_disk);
+    plan.load = None;
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
         planned.group = if planned.group <= named { planned.group } else { 0 };
@@ -108,6 +109,15 @@ pub(super) fn delay() {
     let host = Process::current().machine().host();
     let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().apply_times.get(&host).copied());
     if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+        os::sleep(delay);
+    }
+}
+
+/// Takes as long as this machine needs to decode a large state.
+pub(super) fn delay_restore() {
+    let host = Process::current().machine().host();
+    let delay = CONTEXT.with_borrow(|context| context.as_ref()?.lock().restore_times.get(&host).copied());
+    if let Some(delay) = delay {
         os::sleep(delay);
     }
 }

@@ -1,0 +1,26 @@
+//! Measures the heap of simulated processes. That needs a global allocator, which a library must not impose
+//! on its users. So without the feature `command`, nothing is counted.
+
+/// Runs `body`, and returns by how many bytes it has made the heap grow.
+pub(super) fn growth(body: impl FnOnce()) -> i64 {
+    #[cfg(feature = "command")]
+    return allocation_counter::measure(body).bytes_current;
+    #[cfg(not(feature = "command"))]
+    {
+        body();
+        0
+    }
+}
+
+/// Runs `body`, whose memory belongs to the simulator, and not to the running process. It must not block.
+pub(crate) fn uncounted<T>(body: impl FnOnce() -> T) -> T {
+    #[cfg(feature = "command")]
+    {
+        let mut result = None;
+        allocation_counter::opt_out(|| result = Some(body()));
+        #[expect(clippy::expect_used, reason = "`opt_out` calls its argument")]
+        result.expect("the body has run")
+    }
+    #[cfg(not(feature = "command"))]
+    body()
+}
