@@ -11,7 +11,7 @@ use std::{
 use clap::{Parser, Subcommand};
 use peers::{
     COMPARISONS, Entry, Failure, Omitted, Options,
-    end_to_end::{FullLoad, ServerProcess},
+    end_to_end::{FullLoad, MillionKeys, ServerProcess},
     in_process::IdleNodes,
     log_replication::Workload,
     machine,
@@ -54,6 +54,8 @@ struct Arguments {
 enum Part {
     /// Puts as many values as three of our servers can take, and fails if there is an election.
     FullLoad(FullLoad),
+    /// Writes a million keys to our servers and to those of etcd, and then kills and restarts them.
+    MillionKeys(MillionKeys),
     /// Does the work of one library, to be counted.
     #[command(hide = true)]
     Work(Workload),
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
     let result = match &arguments.part {
         None => run(&arguments),
         Some(Part::FullLoad(load)) => load.run(),
+        Some(Part::MillionKeys(keys)) => keys.run(),
         Some(Part::Work(workload)) => workload.run(),
         Some(Part::IdleNodes(idle)) => idle.run(),
         Some(Part::Server(server)) => server.run(),

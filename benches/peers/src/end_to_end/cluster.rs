@@ -93,6 +93,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Kills all servers, and starts them again when the last one has ended.
+    pub(super) fn restart_all(&mut self) -> io::Result<()> {
+        for process in &mut self.processes {
+            process.kill()?;
+        }
+        for process in &mut self.processes {
+            process.wait()?;
+        }
+        for server in 0..SERVERS {
+            self.processes[server] = self.spawn(server)?;
+        }
+        Ok(())
+    }
+
     fn spawn(&self, server: usize) -> io::Result<Child> {
         let log = self.directory.path().join(format!("n{server}.log"));
         // With `setpriv`, a server ends with this program, however that ends.
@@ -107,9 +121,11 @@ impl Cluster {
 
     /// Writes every key and reads it, so that a load finds all keys, and warm servers.
     pub(super) fn fill(&mut self, data: Data) -> Result<(), EndToEndError> {
-        [Operation::Put, Operation::Read].into_iter().try_for_each(|operation| {
-            self.measure(&Load { operation, data, in_flight: 64, extent: Extent::EachKey, seed: 0 }).map(drop)
-        })
+        let extent = Extent::Count(data.keys);
+        for operation in [Operation::Put, Operation::Read] {
+            self.measure(&Load { operation, data, in_flight: 64, extent, seed: 0 })?;
+        }
+        Ok(())
     }
 
     /// Runs a load with a client of the leader.

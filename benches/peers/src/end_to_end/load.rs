@@ -16,12 +16,15 @@ use super::{client::Client, failure::LoadError};
 /// How much longer than planned a load may take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The time that is planned for each request of a load with a fixed number of them.
+const TIME_PER_REQUEST: Duration = Duration::from_millis(1);
+
 const BATCH: usize = 64;
 
-/// The keys and values of a store. All keys are written before anything is measured.
+/// The keys and values of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Data {
-    keys: u32,
+    pub(super) keys: u32,
     pub(super) value_bytes: usize,
 }
 
@@ -49,8 +52,8 @@ pub(super) enum Operation {
 /// How long a load goes on.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extent {
-    /// Until every key was used once, in order.
-    EachKey,
+    /// For this number of requests. They use every key once, in order, and then random keys.
+    Count(u32),
     /// For this time, with random keys.
     Time(Duration),
 }
@@ -67,9 +70,11 @@ pub(super) struct Load {
 }
 
 /// What the tasks of a load share.
-struct Keys {
+struct Progress {
     random: Pcg64,
     used: u32,
+    last_answer: Instant,
+    longest_gap: Duration,
 }
 
 /// The result of a load.
@@ -78,45 +83,56 @@ pub(super) struct Measured {
     elapsed: Duration,
     /// How long each answer took, the shortest first.
     latencies: Vec<Duration>,
+    /// The longest time in which no request was answered.
+    pub(super) longest_gap: Duration,
 }
 
 impl Load {
     pub(super) async fn run(&self, client: &Client) -> Result<Measured, LoadError> {
-        let keys = Arc::new(Mutex::new(Keys { random: Pcg64::seed_from_u64(self.seed), used: 0 }));
-        let (begin, mut latencies) = (Instant::now(), Vec::new());
+        let begin = Instant::now();
+        let progress = Arc::new(Mutex::new(Progress {
+            random: Pcg64::seed_from_u64(self.seed),
+            used: 0,
+            last_answer: begin,
+            longest_gap: Duration::ZERO,
+        }));
+        let mut latencies = Vec::new();
         let mut tasks = JoinSet::new();
         for _ in (0..self.in_flight).step_by(if self.operation == Operation::BatchPut { BATCH } else { 1 }) {
-            let task = self.repeat(client.clone(), Arc::clone(&keys), begin);
+            let task = self.repeat(client.clone(), Arc::clone(&progress), begin);
             if self.operation == Operation::BlockingPut {
                 tasks.spawn_blocking(|| Handle::current().block_on(task));
             } else {
                 tasks.spawn(task);
             }
         }
-        let limit = if let Extent::Time(time) = self.extent { time + TIMEOUT } else { TIMEOUT };
-        while let Some(ended) = timeout(limit, tasks.join_next()).await? {
+        let planned = match self.extent {
+            Extent::Count(count) => count * TIME_PER_REQUEST,
+            Extent::Time(time) => time,
+        };
+        while let Some(ended) = timeout(planned + TIMEOUT, tasks.join_next()).await? {
             latencies.extend(ended.map_err(io::Error::from)??);
         }
         let elapsed = begin.elapsed();
         latencies.sort_unstable();
-        Ok(Measured { elapsed, latencies })
+        Ok(Measured { elapsed, latencies, longest_gap: progress.lock().longest_gap })
     }
 
     /// Sends one request after another, until the load is over. Returns how long each took.
     async fn repeat(
         self,
         mut client: Client,
-        keys: Arc<Mutex<Keys>>,
+        progress: Arc<Mutex<Progress>>,
         begin: Instant,
     ) -> Result<Vec<Duration>, LoadError> {
         let mut latencies = Vec::new();
-        while let Some(key) = self.next_key(&keys, begin) {
+        while let Some(key) = self.next_key(&progress, begin) {
             let sent = Instant::now();
             match self.operation {
                 Operation::Put => client.put(key, self.data.value()).await?,
                 Operation::BlockingPut => client.put_blocking(key, self.data.value()).await?,
                 Operation::BatchPut => {
-                    let more = (1..BATCH).map_while(|_| self.next_key(&keys, begin));
+                    let more = (1..BATCH).map_while(|_| self.next_key(&progress, begin));
                     let batch: Vec<_> = [key].into_iter().chain(more).collect();
                     let others = batch.len() - 1;
                     client.put_all(batch, &self.data.value()).await?;
@@ -126,18 +142,29 @@ impl Load {
                 Operation::Read => return Err(LoadError::Unserved("a key has lost its value".to_owned())),
             }
             latencies.push(sent.elapsed());
+            progress.lock().record_answer();
         }
         Ok(latencies)
     }
 
-    fn next_key(&self, keys: &Mutex<Keys>, begin: Instant) -> Option<String> {
-        let (mut keys, count) = (keys.lock(), self.data.keys);
+    fn next_key(&self, progress: &Mutex<Progress>, begin: Instant) -> Option<String> {
+        let mut progress = progress.lock();
         let key = match self.extent {
-            Extent::EachKey => (keys.used < count).then_some(keys.used)?,
-            Extent::Time(time) => (begin.elapsed() < time).then(|| keys.random.random_range(0..count))?,
+            Extent::Count(count) if progress.used == count => return None,
+            Extent::Time(time) if begin.elapsed() >= time => return None,
+            Extent::Count(_) if progress.used < self.data.keys => progress.used,
+            Extent::Count(_) | Extent::Time(_) => progress.random.random_range(0..self.data.keys),
         };
-        keys.used += 1;
+        progress.used += 1;
         Some(format!("key-{key:08}"))
+    }
+}
+
+impl Progress {
+    fn record_answer(&mut self) {
+        let now = Instant::now();
+        self.longest_gap = self.longest_gap.max(now - self.last_answer);
+        self.last_answer = now;
     }
 }
 

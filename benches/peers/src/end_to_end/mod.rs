@@ -19,6 +19,7 @@ mod failover;
 mod failure;
 mod full_load;
 mod load;
+mod million_keys;
 mod quorate;
 mod results;
 
@@ -30,7 +31,7 @@ use self::{
     failure::EndToEndError,
     load::{Data, Extent, Load, Operation},
 };
-pub use self::{full_load::FullLoad, quorate::ServerProcess};
+pub use self::{full_load::FullLoad, million_keys::MillionKeys, quorate::ServerProcess};
 use crate::{
     Failure, Options,
     report::{Better, Comparison, Row},
