@@ -5,7 +5,8 @@
 //! that need the older half of the segments. If such a group has little data, they are copied to the end of the log,
 //! together with other writes and a few groups at a time. If it has much data or damaged entries, it is asked for a
 //! snapshot first, and copied if it still needs these segments when the log is larger by another quarter. So no group can
-//! keep the log from shrinking, not even one that has failed.
+//! keep the log from shrinking, not even one that has failed. If little data keep the oldest segment, they
+//! are copied however much of the log is needed.
 //!
 //! When a group is copied, entries that its snapshot contains are kept only if they are small. If a follower is catching up
 //! with them, they stay where they are instead, and the log grows up to a limit: see
@@ -155,18 +156,15 @@ impl LogWriter {
         let count = self.segments.len();
         let Some(middle) = self.segments.get(count / 2).filter(|_| count > SEGMENTS_KEPT) else { return };
         let size: u64 = self.segments.iter().map(|segment| segment.header.size).sum();
-        let needed = self.groups.iter().map(|log| {
-            let state = log.state.read();
-            GROUP_BYTES_NEEDED + state.bytes_after(state.base().index)
-        });
+        let needed = self.groups.iter().map(needed_bytes);
+        let group_bytes_max = (size / count as u64 / GROUPS_PER_SEGMENT).max(GROUP_BYTES_MIN);
         let Some(excess_bytes) = size.checked_sub(needed.sum::<u64>().saturating_mul(BYTES_PER_NEEDED_BYTE))
         else {
-            return;
+            return self.plan_cheap_gc(group_bytes_max);
         };
         // This depends only on the files, so that a restart does not begin the wait for snapshots again.
         let allowed = (size - excess_bytes).max(size / count as u64 * (SEGMENTS_KEPT as u64 + 1));
         let is_overdue = size >= allowed + allowed / 4;
-        let group_bytes_max = (size / count as u64 / GROUPS_PER_SEGMENT).max(GROUP_BYTES_MIN);
         let mut plan =
             SegmentGc { segment: middle.sequence(), group_bytes_max, excess_bytes, ..SegmentGc::default() };
         for log in self.groups.iter() {
@@ -188,6 +186,25 @@ impl LogWriter {
         }
         self.segment_gc = plan;
     }
+
+    /// Frees the oldest segment if the groups that need it have little data together. Otherwise one idle
+    /// group would let the log of a busy one grow to several times its size.
+    fn plan_cheap_gc(&mut self, group_bytes_max: u64) {
+        let segment = self.segments[1].sequence();
+        let is_old =
+            |log: &&Arc<GroupLog>| log.state.read().first_segment().is_some_and(|first| first < segment);
+        let groups: Vec<_> = self.groups.iter().filter(is_old).cloned().collect();
+        if self.segment_gc.groups.is_empty()
+            && groups.iter().map(needed_bytes).sum::<u64>() <= group_bytes_max
+        {
+            self.segment_gc = SegmentGc { groups, segment, group_bytes_max, excess_bytes: 0 };
+        }
+    }
+}
+
+fn needed_bytes(log: &Arc<GroupLog>) -> u64 {
+    let state = log.state.read();
+    GROUP_BYTES_NEEDED + state.bytes_after(state.base().index)
 }
 
 /// Reads all entries after `base`. A damaged one is returned as zeros, with its defect.
