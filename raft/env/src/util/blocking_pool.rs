@@ -3,16 +3,22 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use crate::{
-    sync::{IdleThreads, Mutex},
+    sync::{IdleThreads, Mutex, unlocked},
     thread,
 };
 
+/// An elastic pool gets another thread if no waiting task has begun for this time.
+const STALL_TIME: Duration = Duration::from_millis(250);
+
 /// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
 /// would be too many.
+#[derive(Default)]
 pub struct BlockingPool {
     /// The name of the threads.
     name: String,
     max_threads: usize,
+    /// Whether it exceeds `max_threads` while all threads are in slow tasks.
+    is_elastic: bool,
     /// How long a thread waits for another task before it ends.
     keep_alive: Duration,
     state: Mutex<State>,
@@ -26,6 +32,8 @@ struct State {
     threads: usize,
     /// The number of threads that run a task.
     busy: usize,
+    /// Whether a further thread [stands by](BlockingPool::stand_by).
+    has_standby: bool,
     /// The number of tasks so far.
     count: u64,
 }
@@ -39,13 +47,13 @@ impl BlockingPool {
 
     /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they end.
     pub fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
-        Arc::new(Self {
-            name,
-            max_threads,
-            keep_alive,
-            state: Mutex::default(),
-            has_task: IdleThreads::default(),
-        })
+        Arc::new(Self { name, max_threads, keep_alive, ..Self::default() })
+    }
+
+    /// Creates a pool that usually has at most `max_threads`, but in which slow tasks do not hold up the
+    /// others.
+    pub fn elastic(name: String, max_threads: usize) -> Arc<Self> {
+        Arc::new(Self { name, max_threads, is_elastic: true, ..Self::default() })
     }
 
     /// Returns the number of tasks that run or wait for a thread.
@@ -60,15 +68,12 @@ impl BlockingPool {
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
     pub fn run(self: &Arc<Self>, task: Task) -> io::Result<u64> {
         let mut state = self.state.lock();
-        if state.threads < self.max_threads.min(state.busy + state.waiting.len() + 1) {
-            let own = Arc::clone(self);
-            let started = thread::spawn(self.name.clone(), move || own.work());
-            match started {
-                Ok(_) => state.threads += 1,
-                // One of the running threads will take the task.
-                Err(_) if state.threads > 0 => {}
-                Err(error) => return Err(error),
-            }
+        // Without a new thread, one of the running ones will take the task.
+        if state.threads <= state.busy + state.waiting.len()
+            && let Err(error) = self.add_thread(&mut state)
+            && state.threads == 0
+        {
+            return Err(error);
         }
         state.count += 1;
         let number = state.count;
@@ -83,6 +88,37 @@ impl BlockingPool {
         let cancelled = self.state.lock().waiting.remove(&number);
         // Drop this after the lock is released.
         drop(cancelled);
+    }
+
+    /// Starts a thread for a task that no idle thread will take, if the limit allows that.
+    fn add_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        let pool = Arc::clone(self);
+        if state.threads < self.max_threads {
+            thread::spawn(self.name.clone(), move || pool.work())?;
+            state.threads += 1;
+        } else if self.is_elastic && !state.has_standby {
+            thread::spawn(self.name.clone(), move || pool.stand_by())?;
+            state.has_standby = true;
+        }
+        Ok(())
+    }
+
+    /// Waits for as long as the other threads keep beginning tasks, and then joins them.
+    fn stand_by(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        while let Some(&oldest) = state.waiting.keys().next() {
+            unlocked(&mut state, || thread::sleep(STALL_TIME));
+            if state.waiting.contains_key(&oldest) {
+                break;
+            }
+        }
+        state.has_standby = false;
+        state.threads += 1;
+        if state.waiting.len() > 1 {
+            let _started = self.add_thread(&mut state);
+        }
+        drop(state);
+        self.work();
     }
 
     fn work(&self) {

@@ -11,8 +11,8 @@
 //! - On the leader of the metadata, it completes the [joins](joins) of learners, and cancels those of servers that
 //!   do not answer.
 //!
-//! The thread polls all loops together, so one that waits for another server delays no other. Two things block the thread: this
-//! server's disk, and the start or stop of a replica, which runs code of the user.
+//! The thread polls all loops together, so one that waits for another server delays no other. Only this
+//! server's disk blocks it. The start or stop of a replica runs code of the user, so other threads do that.
 
 pub(super) mod discovery;
 
@@ -47,6 +47,7 @@ use crate::{
     task::{BoxFuture, block_on_timeout, join_all, until},
     util::{
         backoff::Backoff,
+        blocking_pool::BlockingPool,
         latch::{Latch, LatchGuard},
     },
 };
@@ -79,11 +80,10 @@ impl ClusterAgent {
         let ((stop, stopped), (alive, ended)) = (Completion::ticket(), LatchGuard::new());
         let logger = self.context.logger.new(o!("node" => self.context.server.to_string()));
         let conditions = self.context.conditions.with_logger(logger);
-        let reconciler = Reconciler { cluster: Arc::clone(self), address, conditions };
-        let run = move || {
-            reconciler.run(directory, &seeds, join_timeout, stopped);
-            drop((reconciler, alive));
-        };
+        let pool = BlockingPool::elastic("quorate-replicas".to_owned(), 1);
+        let reconciler =
+            Reconciler { cluster: Arc::clone(self), address, conditions, pool, alive: Arc::new(alive) };
+        let run = move || reconciler.run(directory, &seeds, join_timeout, stopped);
         thread::spawn("quorate-reconciler", run).map(|_| (stop, ended))
     }
 }
@@ -93,6 +93,10 @@ struct Reconciler {
     /// The address of this server.
     address: String,
     conditions: Conditions,
+    /// The threads that start and stop replicas.
+    pool: Arc<BlockingPool>,
+    /// Each of their tasks has a reference too. It is dropped last.
+    alive: Arc<LatchGuard>,
 }
 
 /// Waits until `check` returns `Some`. This needs no waker, because the thread polls all loops in each [`INTERVAL`].

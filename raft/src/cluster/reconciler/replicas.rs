@@ -3,7 +3,11 @@
 //! Also helps the replicas on this server that have [halted](crate::replica::failure). A replica is restarted when it may pass its
 //! command, and a leader hands its leadership to a replica that has got further.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{Reconciler, pause, tick, when};
 use crate::{
@@ -13,7 +17,7 @@ use crate::{
     group::{GroupId, server_of},
     health::{Kind, raise},
     metadata::{GroupChange, MetadataCommand},
-    node::{FailureCause, Method},
+    node::{FailureCause, Method, Outcome, Ticket, internals::Completion},
     protocol::AdminRequest,
     task::timeout,
     util::backoff::Backoff,
@@ -26,6 +30,19 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Reconciler {
+    /// Runs `work` on another thread, so that a slow state delays only its own group. If there is no thread,
+    /// the ticket is refused.
+    fn spawn<T: Send + 'static>(&self, work: impl FnOnce(&ClusterAgent) -> T + Send + 'static) -> Ticket<T> {
+        let (completion, ticket) = Completion::ticket();
+        let cluster = Arc::clone(&self.cluster);
+        let alive = Arc::clone(&self.alive);
+        let _started = self.pool.run(Box::new(move || {
+            completion.complete(Outcome::Applied(work(&cluster)));
+            drop((cluster, alive));
+        }));
+        ticket
+    }
+
     /// Makes the replicas on this server match the placement table.
     pub(super) async fn reconcile_replicas(&self) {
         let context = &self.cluster.context;
@@ -35,14 +52,30 @@ impl Reconciler {
         let stored = context.log().and_then(|log| log.groups().ok());
         let (mut due, mut has_removed) = (BTreeSet::from_iter(stored.unwrap_or_default()), true);
         let (mut failed, mut retried) = (BTreeSet::new(), Instant::now());
+        let mut running = BTreeMap::<GroupId, Ticket<bool>>::new();
         loop {
+            running.retain(|group, ticket| {
+                let Some(outcome) = ticket.try_take() else { return true };
+                if outcome == Outcome::Applied(true) {
+                    failed.remove(group);
+                } else {
+                    failed.insert(*group);
+                }
+                has_removed |= context.metadata.read().groups.was_removed(*group);
+                false
+            });
             due.extend(context.metadata.take_changed());
             if retried.elapsed() >= RETRY_INTERVAL {
-                due.append(&mut failed);
+                due.extend(&failed);
                 retried = Instant::now();
             }
-            has_removed |= due.iter().any(|group| context.metadata.read().groups.was_removed(*group));
-            failed.extend(std::mem::take(&mut due).into_iter().filter(|group| !self.reconcile_group(*group)));
+            for group in std::mem::take(&mut due) {
+                if let Entry::Vacant(entry) = running.entry(group) {
+                    entry.insert(self.spawn(move |cluster| reconcile_group(cluster, group)));
+                } else {
+                    due.insert(group);
+                }
+            }
             if failed.is_empty() {
                 context.conditions.clear(Kind::ReplicaNotReconciled);
             }
@@ -54,28 +87,12 @@ impl Reconciler {
         }
     }
 
-    /// Returns whether it has succeeded.
-    fn reconcile_group(&self, group: GroupId) -> bool {
-        let cluster = &self.cluster;
-        cluster.context.learn_skips(group);
-        let started = cluster.reconcile_replica(group).map_err(|error| error.to_string());
-        let Err(reason) =
-            started.and_then(|()| cluster.delete_departed(group).map_err(|error| error.to_string()))
-        else {
-            return true;
-        };
-        raise!(
-            cluster.context.conditions,
-            Kind::ReplicaNotReconciled,
-            "cannot start or delete this server's replica of {group}, and will try again: {reason}"
-        );
-        false
-    }
-
     /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
     pub(super) async fn restart_unblocked(&self) {
         let (cluster, failures) = (&self.cluster, &self.cluster.context.failures);
+        let mut running = BTreeMap::<GroupId, Ticket<_>>::new();
         loop {
+            running.retain(|_, ticket| ticket.try_take().is_none());
             for (group, failure) in failures.halted() {
                 cluster.context.learn_skips(group);
                 let may_restart = match failures.skips.is_skipped(group, failure.index) {
@@ -84,7 +101,8 @@ impl Reconciler {
                     None => false,
                 };
                 if may_restart {
-                    cluster.restart_replica(group, || {});
+                    let restart = move |cluster: &ClusterAgent| cluster.restart_replica(group, || {});
+                    running.entry(group).or_insert_with(|| self.spawn(restart));
                 }
             }
             tick().await;
@@ -101,6 +119,23 @@ impl Reconciler {
             tick().await;
         }
     }
+}
+
+/// Returns whether it has succeeded.
+fn reconcile_group(cluster: &ClusterAgent, group: GroupId) -> bool {
+    cluster.context.learn_skips(group);
+    let started = cluster.reconcile_replica(group).map_err(|error| error.to_string());
+    let Err(reason) =
+        started.and_then(|()| cluster.delete_departed(group).map_err(|error| error.to_string()))
+    else {
+        return true;
+    };
+    raise!(
+        cluster.context.conditions,
+        Kind::ReplicaNotReconciled,
+        "cannot start or delete this server's replica of {group}, and will try again: {reason}"
+    );
+    false
 }
 
 /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
