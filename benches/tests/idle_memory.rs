@@ -29,8 +29,9 @@ const REPLICAS: usize = 3;
 /// - 1,500: the server's `ReplicaSlot`, its conditions, and what the watchdog knows about it;
 /// - 1,000: the group in the log's index and in the placement table;
 /// - 400: the `Group` that the program holds, with its session;
-/// - 2,600: many small allocations, such as the first entries, and the growth of buffers that all groups share.
-const BYTES_MAX: usize = 12_000;
+/// - 3,000: many small allocations, such as the first entries, and the growth of buffers that all groups
+/// share.
+const BYTES_MAX: usize = 12_500;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -21,7 +21,7 @@ fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
     Server::open(directory).timeout(PATIENCE).configure(|config| {
         config.disk.segment_bytes = 1 << 20;
         config.raft.max_log_bytes_in_memory = 1;
-        (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 0);
+        config.node.compact_after_bytes = 2_000;
     })
 }
 

@@ -39,9 +39,6 @@ pub struct NodeOptions {
     /// Take a snapshot and compact the log after this number of bytes of commands.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
     pub compact_after_bytes: usize,
-    /// How many entries stay in the log when it is compacted, for nodes that are slightly behind.
-    #[arg(long, value_name = "COUNT", default_value_t = 4096)]
-    pub keep_entries: u64,
     /// The size of a file of the log in `--data-dir`. The default is small, because many nodes of a test share a disk.
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20,
         value_parser = clap::value_parser!(u64).range(DiskOptions::SEGMENT_BYTES_MIN..))]
@@ -129,7 +126,6 @@ impl NodeOptions {
             tick: Duration::from_millis(self.tick_ms),
             request_timeout: Some(self.request_timeout()),
             compact_after_bytes: self.compact_after_bytes,
-            keep_entries: self.keep_entries,
             ..Options::default()
         }
     }

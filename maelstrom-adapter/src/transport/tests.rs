@@ -11,7 +11,11 @@ fn links(own: &str) -> Arc<Links> {
 }
 
 fn heartbeat(from: u64, to: u64) -> Envelope {
-    let message = Message::Heartbeat { commit: LogIndex(7), echo: Bytes::from_static(b"e") };
+    let message = Message::Heartbeat {
+        commit: LogIndex(7),
+        leader_commit: LogIndex::ZERO,
+        echo: Bytes::from_static(b"e"),
+    };
     Envelope { from: NodeId(from), to: NodeId(to), term: Term(3), message }
 }
 

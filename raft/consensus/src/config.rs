@@ -72,8 +72,8 @@ pub struct Config {
 
     /// The maximum size of the entries in one append message, in bytes. A single entry may be larger. Default: 1 MiB.
     ///
-    /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats have to wait
-    /// behind large messages.
+    /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats may
+    /// wait behind large messages.
     #[doc(alias = "max_size_per_msg")]
     pub max_message_bytes: usize,
 

@@ -322,9 +322,6 @@ pub enum CampaignError {
     /// A change of membership is committed and not applied yet, so this node does not know all voters.
     #[error("a committed change of membership is not applied yet: apply it first")]
     UnappliedChange,
-    /// Storage could not be read.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
 }
 
 crate::debug_as_display!(CampaignError);

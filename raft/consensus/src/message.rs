@@ -130,6 +130,9 @@ pub enum Message {
     Heartbeat {
         /// At most what the follower is known to hold.
         commit: LogIndex,
+        /// The leader's own commit index, or 0 if it does not say. A new leader counts all entries of earlier
+        /// terms, which may be committed (§8). This only shows how far behind the follower is.
+        leader_commit: LogIndex,
         /// The follower copies this into its response. It tells to which round of heartbeats the response belongs, so that a
         /// late response does not confirm a newer read (thesis §6.4).
         echo: Bytes,
@@ -141,6 +144,9 @@ pub enum Message {
     HeartbeatResponse {
         /// That of the heartbeat.
         echo: Bytes,
+        /// The last entry that the follower has applied, or 0 if it does not say. It only helps to choose the
+        /// target of a transfer of leadership.
+        applied: LogIndex,
     },
     /// *Leader → follower.* Says how far the follower's log is committed, without asking for an answer.
     ///
@@ -284,8 +290,8 @@ impl fmt::Display for Message {
             }
             Self::EntriesLost { hint, losses } => write!(f, "EntriesLost hint={hint} losses={losses}"),
             Self::SnapshotRequest { snapshot } => write!(f, "SnapshotRequest last={}", snapshot.last),
-            Self::Heartbeat { commit, echo } => write!(f, "Heartbeat commit={commit}{}", show_echo(echo)),
-            Self::HeartbeatResponse { echo } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
+            Self::Heartbeat { commit, echo, .. } => write!(f, "Heartbeat commit={commit}{}", show_echo(echo)),
+            Self::HeartbeatResponse { echo, .. } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeAccepted { first, .. } => write!(f, "ProposeAccepted first={first}"),

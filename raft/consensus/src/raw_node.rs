@@ -352,6 +352,12 @@ impl RawNode {
         self.call(|raft| raft.report_snapshot(node, status));
     }
 
+    /// Reports that the storage now has entries for which it has returned
+    /// [`StorageError::LogTemporarilyUnavailable`]. The next `Ready` asks for them again.
+    pub fn on_entries_fetched(&mut self) {
+        self.call(Raft::retry_storage);
+    }
+
     /// Tells the node whether its storage is full.
     ///
     /// While it is full, a leader refuses proposals ([`ProposeError::StorageFull`]), but not changes of membership, and

@@ -61,6 +61,8 @@ pub struct Progress {
     /// The snapshot that was sent last, until appends continue after it. Do not compact the log beyond it meanwhile, or the
     /// follower will need another one.
     pub snapshot: Option<Arc<Snapshot>>,
+    /// How often a snapshot was sent since the follower has last accepted appends.
+    pub snapshot_attempts: u32,
     /// Whether the follower has answered since the last check for a quorum.
     pub recent_active: bool,
 }
@@ -86,9 +88,19 @@ impl Progress {
             }
             progress::ProgressState::Snapshot { .. } => (ProgressState::Snapshot, 0, 0),
         };
-        let progress::Progress { matched, next, recent_active, .. } = *progress;
+        let progress::Progress { matched, next, snapshot_attempts, recent_active, .. } = *progress;
         let (paused, snapshot) = (!progress.may_append(), progress.snapshot.clone());
-        Self { matched, next, state, paused, inflight_messages, inflight_bytes, snapshot, recent_active }
+        Self {
+            matched,
+            next,
+            state,
+            paused,
+            inflight_messages,
+            inflight_bytes,
+            snapshot,
+            snapshot_attempts,
+            recent_active,
+        }
     }
 
     /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's

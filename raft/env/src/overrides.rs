@@ -45,7 +45,7 @@ impl Default for Overrides {
             max_pending_messages: 4_096,
             max_events_per_iteration: 1_024,
             stop_timeout: Duration::from_secs(10),
-            snapshot_expansion_factor: 4,
+            snapshot_expansion_factor: 2,
             sync_state_after: Duration::from_secs(1),
             session_limits: None,
             syncs_commit_index: false,

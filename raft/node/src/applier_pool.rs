@@ -90,6 +90,28 @@ impl ApplyTask {
         drop((jobs, waiters));
     }
 
+    /// Takes the clients of all commands, which are still applied, and of the queries that have not begun.
+    pub(crate) fn take_waiters(&self) -> Waiters {
+        let mut commands = std::mem::take(&mut self.waiters.lock().commands);
+        let mut queries = std::mem::take(&mut self.waiters.lock().queries);
+        self.queue.with_jobs(|jobs| {
+            for mut job in std::mem::take(jobs) {
+                if let ApplyJob::Apply { waiters, .. } = &mut job {
+                    commands.extend(waiters.drain(..));
+                }
+                // A query is dropped after the lock is released, because that may call code of its client.
+                if let ApplyJob::Answer(query, waiter) | ApplyJob::AnswerFirst(query, waiter) = job {
+                    queries.push_back((query, waiter));
+                } else if let ApplyJob::Export { waiter, .. } = job {
+                    queries.push_back((Box::new(()), waiter));
+                } else {
+                    jobs.push_back(job);
+                }
+            }
+        });
+        Waiters { commands, queries, current: None }
+    }
+
     /// Runs the applier for one time slice, and reports to the loop. Returns whether there is more to do.
     pub(crate) fn run(&self) -> bool {
         let (mut applier, begin) = (self.applier.lock(), Instant::now());

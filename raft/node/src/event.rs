@@ -15,7 +15,7 @@ use super::{
     writer::WriteReport,
 };
 use crate::{
-    consensus::{Envelope, LogIndex, Message, NodeId, SnapshotStatus},
+    consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
     env::channel::Sender,
 };
 
@@ -62,6 +62,8 @@ pub(crate) enum Control {
     /// Start an election now.
     Campaign,
     SnapshotMade(Box<SnapshotMade>),
+    /// The [fetcher](crate::fetcher) has read the entries from this index on.
+    Fetched(LogIndex, Entries),
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
     /// See [`Handle::discard_log`](crate::Handle::discard_log).

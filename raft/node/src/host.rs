@@ -19,6 +19,7 @@ use super::{
     driver::{Driver, memory_budget::MemoryBudget},
     error::{Component, StartError},
     event::{Control, Event, LoopSender, NodeKey},
+    fetcher::Fetcher,
     main_loop::MainLoop,
     node::{Node, Threads},
     node_metrics::NodeMetrics,
@@ -100,6 +101,8 @@ struct Inner {
     writer: WriterThread,
     /// The threads that write snapshots.
     snapshots: Arc<BlockingPool>,
+    /// The threads that read stored entries.
+    readers: Arc<BlockingPool>,
     /// The number of nodes that were started.
     started: AtomicU64,
     clock: SystemClock,
@@ -109,8 +112,8 @@ struct Inner {
 
 /// The limit for the uncommitted commands of all nodes together, in bytes.
 const MAX_UNCOMMITTED_BYTES: usize = 512 << 20;
-/// The maximum number of snapshots that are made at the same time.
-const MAX_SNAPSHOTS: usize = 4;
+/// How many snapshots are made at the same time unless they are slow, and how many reads.
+const POOL_THREADS: usize = 4;
 
 impl Host {
     /// Starts a host with this number of main loops, but at least one. One loop is enough for hundreds of thousands of commands
@@ -126,12 +129,14 @@ impl Host {
     #[doc(hidden)]
     pub fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self> {
         let (metrics, clock) = (Arc::new(NodeMetrics::new()), SystemClock::new());
-        let snapshots = BlockingPool::new(format!("{name}-snapshot"), MAX_SNAPSHOTS);
+        let snapshots = BlockingPool::elastic(format!("{name}-snapshot"), POOL_THREADS);
+        let readers = BlockingPool::elastic(format!("{name}-reader"), POOL_THREADS);
         let writer =
             WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
         let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
         let (budget, started) = (MemoryBudget::of(MAX_UNCOMMITTED_BYTES), AtomicU64::new(0));
-        let mut inner = Inner { loops: Vec::new(), writer, snapshots, started, clock, metrics, budget };
+        let mut inner =
+            Inner { loops: Vec::new(), writer, snapshots, readers, started, clock, metrics, budget };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
             let main_loop = MainLoop::new(events, overrides.max_events_per_iteration, clock);
@@ -228,11 +233,18 @@ impl Host {
         let (inner, to_loop) = (&self.inner, self.next_sender());
         driver.proposals.budget = inner.budget.share();
         let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
-        let [in_loop, applying, writing, snapshotting] = [(); 4].map(|()| LatchGuard::new());
+        let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
+        if storage.waits_for_device() {
+            let reader = Box::new(storage.reader());
+            let fetcher = Fetcher::new(reader, Arc::clone(&inner.readers), to_loop.clone(), reading.0);
+            fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
+            driver.storage_reads.fetcher.get_or_init(|| fetcher);
+        }
         let applier = ApplyTask::new(applier, Arc::clone(&shared), applying.0);
         let parts = [
             (Component::StateMachine, applying.1),
             (Component::Storage, writing.1),
+            (Component::Storage, reading.1),
             (Component::Snapshot, snapshotting.1),
         ];
         let options = &driver.context.options;

@@ -16,7 +16,8 @@
 //!   copy of the entries. The nodes of a [`Host`] share one writer. If their storages are parts of one log, they also
 //!   share its syncs;
 //! - the **applier** calls the state machine. It applies the entries that wait as one batch, which ends early if its time
-//!   slice is over, and tells the clients the outcomes directly.
+//!   slice is over, and tells the clients the outcomes directly;
+//! - the **fetcher** reads old entries, for a follower or a state machine that is far behind.
 //!
 //! So a leader goes on sending, ticking and receiving while its disk or its state machine is busy. Whatever arrives during an
 //! iteration, a sync or a batch is processed together in the next one. So batches become larger when a node is busier.
@@ -44,6 +45,7 @@ mod commit_notices;
 mod driver;
 mod error;
 mod event;
+mod fetcher;
 #[cfg(all(test, feature = "tcp"))]
 #[path = "../../tests/formats/files.rs"]
 #[allow(clippy::panic, clippy::unwrap_used, reason = "it is a part of the tests")]

@@ -15,8 +15,10 @@
 //!    next `Ready` has it for the applier, which answers the client.
 //! 3. The applier's [report](Driver::on_applied) arrives.
 //!
-//! The loop waits for nothing but its channel. Whatever arrives during an iteration is handled together in the next one, for
-//! all nodes. So batches grow with the load: one write to each peer and one sync serve all groups.
+//! The loop waits for its channel. It reads the disk only for the header of a snapshot that it sends, and to
+//! repeat a read that has failed on [another thread](crate::fetcher). Whatever arrives during an iteration is
+//! handled together in the next one, for all nodes. So batches grow with the load: one write to each peer and
+//! one sync serve all groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -40,7 +42,7 @@ use super::{
     writer_thread::WriterThread,
 };
 use crate::{
-    consensus::{Entries, Envelope, StepError},
+    consensus::{Envelope, Message, StepError},
     env::channel::Receiver,
 };
 
@@ -211,6 +213,9 @@ impl RunningNode {
         driver.propose();
         driver.reads.ask(&mut driver.raw);
         let has_changed = driver.handle_ready()?;
+        if let Some(fetcher) = driver.storage_reads.fetcher.get() {
+            fetcher.release(is_tick);
+        }
 
         if let Some(report) = self.writer.write(&mut driver.writes.jobs, tasks, &self.shared.metrics)? {
             driver.on_written(report);
@@ -223,6 +228,9 @@ impl RunningNode {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         self.begin_snapshot_task();
+        if is_tick {
+            self.expire_stalled_requests();
+        }
         if is_tick || has_changed || has_toggled {
             self.shared
                 .publish(NodeStatus { is_quiesced: self.quiescence.is_quiesced(), ..self.driver.status() });
@@ -243,7 +251,12 @@ impl Driver {
         now: impl FnOnce() -> Duration,
     ) -> Result<(), StopReason> {
         self.context.counters.messages += 1;
-        self.contacts.on_message(envelope.from, &self.raw, self.context.now());
+        self.contacts.on_message(&envelope, &self.raw, self.context.now());
+        if matches!(envelope.message, Message::AppendRequest { .. })
+            && self.dispatch.is_backlog_full(&self.context)
+        {
+            return Ok(());
+        }
         self.outbox.extend(self.proposals.remove_unknown(&mut envelope, &self.raw, &self.context));
         if let Some(clock) = &mut self.log_clock {
             clock.stamp_forwarded(&mut envelope, &self.raw, now);
@@ -283,7 +296,7 @@ impl Driver {
     /// Turns the next `Ready` into messages and jobs, and then creates the jobs that had to wait for those. Returns whether
     /// the leader, the membership or the leadership guard has changed.
     pub(super) fn handle_ready(&mut self) -> Result<bool, StopReason> {
-        if let Some(reason) = self.read_failure.get() {
+        if let Some(reason) = self.storage_reads.failure.get() {
             return Err(reason.clone());
         }
         let has_changed = self.raw.has_ready() && self.take_ready()?;
@@ -301,6 +314,7 @@ impl Driver {
 
         // 1. Messages. A leader's appends leave before it has written their entries (thesis §10.2.1).
         self.outbox.append(&mut ready.messages);
+        self.hide_applied_if_unfit();
 
         // 2. What has become of the leadership, and of the requests that are in progress.
         let mut has_changed = ready.leadership.is_some() || !ready.conf_changes.is_empty();
@@ -326,9 +340,11 @@ impl Driver {
         if !ready.committed_entries.is_empty() {
             let entries = mem::take(&mut ready.committed_entries);
             let waiters = self.proposals.on_committed(&entries, &self.raw, now);
-            self.snapshots.compaction.on_dispatched(entries.iter().map(Entries::bytes).sum());
+            let bytes = entries.iter().map(|run| run.bytes() as u64).sum();
             self.dispatch.apply(entries, waiters);
+            self.snapshots.compaction.on_dispatched(self.dispatch.last.index, bytes);
         }
+        self.dispatch.count_backlog(&ready, self.raw.hard_state().commit);
 
         // 4. For the writer: a snapshot, new entries and the hard state. The node goes on without waiting for it.
         self.raw.advance_append_async(&ready);

@@ -46,7 +46,7 @@ pub struct Node<S> {
 /// Lets the owner of a node wait until no thread works for it any more.
 pub(super) struct Threads {
     pub(super) main_loop: Latch,
-    pub(super) others: [(Component, Latch); 3],
+    pub(super) others: [(Component, Latch); 4],
     pub(super) applier: Arc<ApplyTask>,
     /// The maximum time for the transfer of leadership, and the one for which a thread may hang.
     pub(super) timeouts: (Duration, Duration),

@@ -31,6 +31,12 @@ pub struct Options {
     /// is refused. The outcome of a command in the log is [`Unknown`](super::Outcome::Unknown) if its leader has stepped
     /// down that long ago, or if nothing was applied in that time. Default: `None`, which means ten election timeouts.
     ///
+    /// Whenever a call to the state machine has not returned for this long, all requests behind it end too,
+    /// except on a `Server` that leads.
+    ///
+    /// Commands wait for their commit one more tick for each 8 KiB of the largest one, because a link may be
+    /// slow.
+    ///
     /// By default, a command is refused at once if no leader is known, so that its client can ask another node. If you
     /// set a timeout, the command first waits a fifth of it for a leader. Set it if your clients cannot ask another node.
     ///
@@ -51,24 +57,25 @@ pub struct Options {
     /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value.
     /// So the nodes of a cluster make their snapshots at different times.
     ///
-    /// After the node has made a snapshot of more than 1 MiB, the next one also waits until the applied entries are four
-    /// times as large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth, and the log may need five
-    /// times as much room as the snapshot.
+    /// After a snapshot of more than 1 MiB, the next one also waits until the applied entries are twice as
+    /// large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth. To keep restarts
+    /// short, a snapshot is due earlier if applying the entries has taken about four seconds, and twice as
+    /// long as the last snapshot.
+    ///
+    /// The entries since the previous snapshot stay in the log if they have at most twice this size, and
+    /// otherwise the last quarter of this size. None stay if the storage needs room.
+    /// `docs/guide/limits.md` has a formula for the whole disk.
     ///
     /// If this is too small, the node writes the whole state too often. If it is too large, the log takes much room on
     /// the disk, and a node needs longer to start.
     pub compact_after_bytes: usize,
 
-    /// The number of entries that stay in the log although the snapshot contains them. They are kept for followers that
-    /// are a little behind. Default: 4,096.
+    /// The maximum size of the log, in bytes, that a leader keeps for followers that are far behind. A
+    /// follower that is receiving a snapshot needs the entries after it, and a follower that is down will
+    /// need entries when it comes back. Default: 1 GiB.
     ///
-    /// If this is too small, the leader has to send such a follower the whole snapshot. If it is too large, the log
-    /// takes more room on the disk.
-    pub keep_entries: u64,
-
-    /// The maximum size of the log, in bytes, that a leader keeps for followers that are further behind than
-    /// [`keep_entries`](Self::keep_entries). A follower that is receiving a snapshot needs the entries after it, and a
-    /// follower that is down will need entries when it comes back. Default: 1 GiB.
+    /// A follower also accepts no more entries while this much waits for its state machine, or
+    /// `Config::max_applying_bytes` if that is more.
     ///
     /// The leader keeps less if a new snapshot would reach the follower sooner. So it keeps at most twice the size of
     /// its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set this to at least
@@ -98,7 +105,6 @@ impl Default for Options {
             request_timeout: None,
             stop_transfer_ticks: 20,
             compact_after_bytes: 64 << 20,
-            keep_entries: 4_096,
             catch_up_log_bytes: 1 << 30,
             epoch: 0,
             overrides: Overrides::default(),

@@ -23,7 +23,7 @@ use super::{
     event::{Control, Event, NodeKey, Request},
     node_metrics::NodeMetrics,
     quiesce::node::Quiescence,
-    request::outcome::{Outcome, RefusalReason},
+    request::outcome::{Outcome, RefusalReason, UnknownReason},
     shared::Shared,
     writer::{AnyWriter, WriteJob, WriteReport},
     writer_thread::WriteTask,
@@ -129,8 +129,18 @@ impl RunningNode {
     }
 
     pub(super) fn on_control(&mut self, control: Control) {
-        let Driver { raw, context, snapshots, writes, dispatch, transfers, contacts, log_clock, .. } =
-            &mut self.driver;
+        let Driver {
+            raw,
+            context,
+            snapshots,
+            writes,
+            dispatch,
+            transfers,
+            contacts,
+            log_clock,
+            storage_reads,
+            ..
+        } = &mut self.driver;
         match control {
             Control::Campaign => {
                 if let Err(error) = raw.campaign() {
@@ -138,6 +148,12 @@ impl RunningNode {
                 }
             }
             Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
+            Control::Fetched(first, entries) => {
+                if let Some(fetcher) = storage_reads.fetcher.get() {
+                    fetcher.on_fetched(first, entries);
+                }
+                raw.on_entries_fetched();
+            }
             Control::CompactionNeeded => snapshots.compaction.force_snapshot(),
             Control::DiscardLog { last, is_first, completion } => {
                 completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)));
@@ -147,6 +163,23 @@ impl RunningNode {
                 log_clock.iter_mut().for_each(|clock| clock.before_hand_over(raw));
                 transfers.begin_stop(raw, contacts, context);
             }
+        }
+    }
+
+    /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
+    pub(super) fn expire_stalled_requests(&mut self) {
+        let Driver { raw, context, dispatch, proposals, reads, .. } = &mut self.driver;
+        if !dispatch.has_timed_out(raw.role(), context) {
+            return;
+        }
+        let waiters = self.applier.take_waiters();
+        for (_, waiter) in waiters.commands {
+            proposals.dispatched -= waiter.count();
+            waiter.fail(Outcome::Unknown(UnknownReason::Undecided));
+        }
+        for (_, waiter) in waiters.queries {
+            reads.dispatched -= 1;
+            waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, raw.leader()));
         }
     }
 

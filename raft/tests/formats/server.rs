@@ -26,7 +26,6 @@ fn server(directory: &Path) -> ServerBuilder<Counter> {
     Server::open(directory).logger(logging::discard()).configure(|config| {
         config.disk.segment_bytes = DiskOptions::SEGMENT_BYTES_MIN;
         config.node.compact_after_bytes = 1_000;
-        config.node.keep_entries = 1;
     })
 }
 

@@ -85,8 +85,12 @@ impl Known {
             10 => Message::AppendAccepted { matched: self.index(choices) },
             11 => Message::AppendRejected { rejected: self.index(choices), hint: self.id(choices) },
             12 | 13 => Message::SnapshotRequest { snapshot: self.snapshot(choices) },
-            14 => Message::Heartbeat { commit: self.index(choices), echo: choices.bytes(9) },
-            15 => Message::HeartbeatResponse { echo: choices.bytes(9) },
+            14 => Message::Heartbeat {
+                commit: self.index(choices),
+                leader_commit: LogIndex::ZERO,
+                echo: choices.bytes(9),
+            },
+            15 => Message::HeartbeatResponse { echo: choices.bytes(9), applied: LogIndex::ZERO },
             16 => Message::CommitNotice { commit: self.index(choices) },
             17 | 18 => {
                 let count = choices.count(4);
@@ -163,7 +167,9 @@ impl Known {
             (Message::SnapshotRequest { snapshot }, true) => {
                 (term, Message::AppendAccepted { matched: snapshot.last.index })
             }
-            (Message::Heartbeat { echo, .. }, _) => (term, Message::HeartbeatResponse { echo: echo.clone() }),
+            (Message::Heartbeat { echo, .. }, _) => {
+                (term, Message::HeartbeatResponse { echo: echo.clone(), applied: LogIndex::ZERO })
+            }
             (Message::HeartbeatResponse { .. }, true) => (term, self.next_append(&[])),
             (Message::Propose { proposals }, true) => (term, self.next_append(proposals)),
             (Message::Propose { proposals }, false) => {

@@ -81,7 +81,6 @@ pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
             config.node.tick = Duration::from_millis(arguments.tick_ms);
             // Segments and snapshots are small, so that there are many of them.
             config.node.compact_after_bytes = 32 << 10;
-            config.node.keep_entries = 64;
             config.disk.segment_bytes = 64 << 10;
             if arguments.scrub {
                 config.scrub_interval = Some(Duration::from_secs(1));

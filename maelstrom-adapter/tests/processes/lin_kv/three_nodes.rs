@@ -117,7 +117,7 @@ fn majority_stays_available_and_minority_rejects_reads() {
 #[test]
 fn a_node_that_was_away_for_long_is_brought_up_to_date_by_a_snapshot() {
     // The leader keeps at most 800 kB of the log for a node that is away: twice the size of its snapshot.
-    let mut cluster = Cluster::start_with(3, &["--compact-after-bytes", "100000", "--keep-entries", "10"]);
+    let mut cluster = Cluster::start_with(3, &["--compact-after-bytes", "100000"]);
     cluster.fate =
         |message| if message["src"] == "n3" || message["dest"] == "n3" { Fate::Drop } else { Fate::Deliver };
     let value = "x".repeat(4000);

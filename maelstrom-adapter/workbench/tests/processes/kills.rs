@@ -66,7 +66,7 @@ fn lin_kv_without_a_data_dir_is_invalid_under_kills() {
 fn lin_kv_with_a_data_dir_is_valid_under_kills() {
     // The runs are short, so elections must be too.
     let slow_disk = "--lose-unsynced --sync-ms 5 --election-ticks 8";
-    let small_log = "--segment-bytes 16384 --compact-after-bytes 2048 --keep-entries 5";
+    let small_log = "--segment-bytes 16384 --compact-after-bytes 2048";
     // Two short runs at the same time have as many faults as a long one.
     let runs = ["one", "two"].map(|run| {
         let directory = directory(&format!("lin-kv-remembers-{run}"));

@@ -21,19 +21,23 @@ impl Log {
     }
 
     /// Has the next `Ready` try again to read an entry that could not be read.
-    pub(crate) fn tick(&mut self) {
+    pub(crate) fn retry_storage(&mut self) {
         self.awaits_retry = false;
     }
 
     /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored before, a crash could
-    /// leave the state machine ahead of its log.
+    /// leave the state machine ahead of its log. It also waits for an earlier one, so that snapshots do not
+    /// pile up in front of a slow state machine.
     pub(crate) fn has_restore(&self) -> bool {
-        self.restore.is_some() && !self.is_installing()
+        self.restore.is_some() && !self.is_installing() && self.applied >= self.last_restore
     }
 
     /// Hands out that snapshot.
     pub(crate) fn take_restore(&mut self) -> Option<Box<Snapshot>> {
-        self.restore.take().inspect(|snapshot| self.applying = snapshot.last.index)
+        let snapshot = self.restore.take()?;
+        self.applying = snapshot.last.index;
+        self.last_restore = snapshot.last.index;
+        Some(snapshot)
     }
 
     /// Whether the state machine still has to be restored from a snapshot.
@@ -61,7 +65,7 @@ impl Log {
             let mut run = if self.memory.holds(first) {
                 self.memory.run_at(first).slice(first, applicable)
             } else if bytes > 0 {
-                // Heartbeats wait while storage is read, so each `Ready` reads only one chunk.
+                // Heartbeats may wait while storage is read, so each `Ready` reads only one chunk.
                 break;
             } else {
                 let last = applicable.min(self.memory.base().index);

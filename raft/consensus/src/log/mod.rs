@@ -41,7 +41,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) struct Log {
     memory: InMemoryLog,
     writes: Unstable,
-    latest_change: LogIndex,
+    /// The indexes of the changes of membership, in order. Those that are applied may be missing.
+    changes: Vec<LogIndex>,
     committed: LogIndex,
     /// The last entry that a `Ready` has handed out to be applied, by itself or in a snapshot.
     applying: LogIndex,
@@ -62,6 +63,8 @@ pub(super) struct Log {
     /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed out before may
     /// still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
+    /// The last entry of the snapshot that was handed out last.
+    last_restore: LogIndex,
     /// Whether the next entry to apply could not be read in this tick.
     awaits_retry: bool,
     storage: Box<dyn Storage>,
@@ -91,9 +94,9 @@ impl Log {
             restore = Some(Box::new(stored.ok_or(NewError::SnapshotMissing { applied, snapshot })?));
         }
         let last = EntryId { term: storage.term(last)?, index: last };
-        let mut latest_change = LogIndex::ZERO;
+        let mut changes = Vec::new();
         for_stored_changes(&*storage, applied.max(snapshot), last.index, |entry| {
-            latest_change = entry.id.index;
+            changes.push(entry.id.index);
         })?;
         Ok(Self {
             storage,
@@ -104,7 +107,8 @@ impl Log {
             restoring: restore.is_some().then_some(snapshot),
             restore,
             awaits_retry: false,
-            latest_change,
+            last_restore: LogIndex::ZERO,
+            changes,
             // A snapshot contains only committed entries, and so does the state machine. The commit index on disk may be
             // lower, since it need not be durable before an entry is applied.
             committed: commit.max(snapshot).max(applied),
@@ -158,29 +162,14 @@ impl Log {
     }
 
     /// Whether a change of membership is committed and not applied yet. Then this node does not know all voters.
-    pub(super) fn has_unapplied_change(&mut self) -> Result<bool, StorageError> {
-        if self.latest_change <= self.applied {
-            return Ok(false);
-        }
-        if self.latest_change <= self.committed {
-            return Ok(true);
-        }
-        // The latest change is not committed. The one before it must be, and the leader has applied it, but this node
-        // may not have applied it yet.
-        let mut next = self.restoring.unwrap_or(self.applied).next();
-        while next <= self.committed {
-            let entries = match self.entries(next, CHUNK_BYTES) {
-                Err(StorageError::Damaged(_) | StorageError::Compacted(_)) => return Ok(true),
-                entries => entries?.slice(next, self.committed),
-            };
-            if entries.iter().any(Entry::is_change) {
-                return Ok(true);
-            }
-            let last = entries.last_index().ok_or(StorageError::Unavailable(next))?;
-            debug_assert!(last >= next, "the search would not go on from {next} to {last}");
-            next = last.next();
-        }
-        Ok(false)
+    pub(super) fn has_unapplied_change(&self) -> bool {
+        self.changes.iter().any(|change| self.applied < *change && *change <= self.committed)
+    }
+
+    #[cold]
+    fn record_change(&mut self, index: LogIndex) {
+        self.changes.retain(|change| *change > self.applied);
+        self.changes.push(index);
     }
 
     /// Whether a snapshot from the leader is being written, which will replace this log.
@@ -243,15 +232,16 @@ impl Log {
 
     /// Appends a proposal as an entry of `term`.
     // Inlining it saves 2 % of the instructions for an entry in large batches.
-    #[inline]
+    #[inline(always)]
     pub(super) fn propose(&mut self, term: Term, proposal: Proposal) -> EntryId {
         let last = self.last_id();
         debug_assert!(term == last.term, "term {term} was not opened: the last entry is {last}");
         let id = EntryId { term, index: last.index.next() };
-        if proposal.kind == EntryKind::ConfChange {
-            self.latest_change = id.index;
-        }
+        let is_change = proposal.kind == EntryKind::ConfChange;
         self.memory.push(proposal.into_entry(id));
+        if is_change {
+            self.record_change(id.index);
+        }
         id
     }
 
@@ -294,10 +284,12 @@ impl Log {
         debug_assert!(first.term >= previous.term, "the term goes back from {previous} to {first}");
         if previous != self.last_id() {
             self.writes.truncate(previous.index.next());
-            self.latest_change = self.latest_change.min(previous.index);
+            self.changes.retain(|change| *change <= previous.index);
         }
         if entries.may_hold_change() {
-            self.latest_change = last_change(&entries).unwrap_or(self.latest_change);
+            for change in entries.iter().filter(|entry| entry.is_change()) {
+                self.record_change(change.id.index);
+            }
         }
         self.memory.replace_tail(previous, entries);
     }
@@ -319,7 +311,7 @@ impl Log {
         assert!(last.index > committed, "the snapshot of {last} is not beyond the commit index {committed}");
         self.memory = InMemoryLog::after(last);
         self.writes.install(last.index);
-        self.latest_change = self.latest_change.min(last.index);
+        self.changes.retain(|change| *change <= last.index);
         self.committed = last.index;
         self.installing = Some(last);
         self.restoring = Some(last.index);
@@ -456,10 +448,9 @@ impl Log {
         has_advanced
     }
 
-    /// There is no change of membership after this index. There may be none at this index either, if it was
-    /// overwritten.
+    /// Each change of membership after this index is applied.
     pub(super) fn latest_change(&self) -> LogIndex {
-        self.latest_change
+        self.changes.last().copied().unwrap_or_default()
     }
 
     /// Checks how the positions are related: see the picture at the beginning of this file.
@@ -477,9 +468,9 @@ impl Log {
         );
         assert!(committed <= last, "the commit index {committed} is beyond the last entry {last}");
         assert!(
-            self.latest_change <= last,
+            self.latest_change() <= last,
             "the latest change {} is beyond the last entry {last}",
-            self.latest_change
+            self.latest_change()
         );
         assert!(
             self.writes.dispatched() <= last,
@@ -544,11 +535,6 @@ fn stored_entries(
         Some(id) if id.index == first => Ok(entries.slice(first, last).prefix_of_bytes(max_bytes)),
         _ => Err(StorageError::Unavailable(first)),
     }
-}
-
-/// The index of the last change of membership among `entries`.
-fn last_change(entries: &Entries) -> Option<LogIndex> {
-    entries.iter().rev().find(|entry| entry.is_change()).map(|entry| entry.id.index)
 }
 
 /// Calls `visit` for each change of membership that storage has after `after`, up to `last`.

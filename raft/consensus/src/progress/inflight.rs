@@ -42,6 +42,11 @@ impl<Index: Copy + Ord + Debug> Inflight<Index> {
         self.bytes
     }
 
+    /// The size of the largest append that is not acknowledged.
+    pub(crate) fn largest(&self) -> usize {
+        self.appends.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0)
+    }
+
     /// The last entry of the oldest append that is not acknowledged.
     pub(crate) fn oldest(&self) -> Option<Index> {
         self.appends.front().map(|(last, _)| *last)

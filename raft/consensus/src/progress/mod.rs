@@ -25,6 +25,11 @@ pub(crate) struct Progress {
     /// The snapshot that was sent last, until appends continue after it. If it is lost, the leader sends the same one
     /// again, and not a newer one. Then the transport only has to send the missing part.
     pub(crate) snapshot: Option<Arc<Snapshot>>,
+    /// How often a snapshot was sent since the follower has last accepted appends, and when the next may be.
+    pub(crate) snapshot_attempts: u32,
+    pub(crate) next_snapshot_at: Tick,
+    /// Whether the storage could not return the entries of the next append yet.
+    pub(crate) awaits_storage: bool,
     /// The highest commit index that the follower was told.
     pub(crate) commit_sent: LogIndex,
     /// Whether the leader has to find out what became of an append that is not answered.
@@ -97,6 +102,9 @@ impl Progress {
             next,
             state: ProgressState::Probe { sent: None },
             snapshot: None,
+            snapshot_attempts: 0,
+            next_snapshot_at: Tick::default(),
+            awaits_storage: false,
             commit_sent: LogIndex::ZERO,
             empty_append: EmptyAppend::Unneeded,
             recent_active: false,
@@ -116,7 +124,9 @@ impl Progress {
 
     /// Whether an append should be sent now. `last` is the leader's last entry.
     pub(crate) fn wants_append(&self, last: LogIndex) -> bool {
-        (self.next <= last || matches!(self.state, ProgressState::Probe { .. })) && self.may_append()
+        (self.next <= last || matches!(self.state, ProgressState::Probe { .. }))
+            && self.may_append()
+            && !self.awaits_storage
     }
 
     /// Whether the follower has entries that are committed without its knowledge.
@@ -267,6 +277,12 @@ impl Progress {
         self.state = ProgressState::Probe { sent: Some(self.next.previous()) };
     }
 
+    /// Sends nothing until the storage has the next entries.
+    pub(crate) fn await_storage(&mut self) {
+        self.awaits_storage = true;
+        self.empty_append = EmptyAppend::Unneeded;
+    }
+
     /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's
     /// log after this entry.
     pub(crate) fn covered(&self) -> LogIndex {
@@ -284,6 +300,7 @@ impl Progress {
     /// The logs are equal up to `matched`. From now on, appends need not wait for the answers to earlier ones.
     pub(crate) fn replicate(&mut self, window: Inflight) {
         self.snapshot = None;
+        self.snapshot_attempts = 0;
         self.next = self.matched.next();
         debug_assert!(window.is_empty(), "{} appends are under way before the first one", window.len());
         self.state = ProgressState::Replicate { inflight: window };
@@ -294,6 +311,9 @@ impl Progress {
         let (last, matched) = (snapshot.last, self.matched);
         debug_assert!(last.index > matched, "the follower has {matched}, and is sent the snapshot of {last}");
         self.snapshot = Some(snapshot);
+        // The least time from one attempt to the next doubles, from none up to 127 ticks.
+        self.next_snapshot_at = now + ((1 << self.snapshot_attempts.min(7)) - 1);
+        self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
         self.state = ProgressState::Snapshot { heard: now };
     }
 

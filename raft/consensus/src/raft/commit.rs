@@ -56,7 +56,7 @@ impl Raft {
     #[inline]
     pub(crate) fn on_applied(&mut self, index: LogIndex) -> bool {
         self.log.on_applied(index);
-        self.leave_joint_if_due() || self.log.has_applicable()
+        self.leave_joint_if_due() || self.log.has_applicable() || self.log.has_restore()
     }
 
     /// Whether a write is in progress that changes the log or the vote. Other writes have no consequences.

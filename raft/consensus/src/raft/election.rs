@@ -66,7 +66,7 @@ impl Raft {
         Ok(())
     }
 
-    fn require_electable(&mut self) -> Result<(), CampaignError> {
+    fn require_electable(&self) -> Result<(), CampaignError> {
         if self.is_leader() {
             return Err(CampaignError::AlreadyLeader);
         }
@@ -82,7 +82,7 @@ impl Raft {
             return Err(CampaignError::InstallingSnapshot);
         }
         // Otherwise, it could be elected by voters that are no longer in the membership.
-        if self.log.has_unapplied_change()? {
+        if self.log.has_unapplied_change() {
             return Err(CampaignError::UnappliedChange);
         }
         if self.term >= Term::LAST {
@@ -303,7 +303,7 @@ impl Raft {
         debug!(self.logger, "{from} knows entry {committed} to be committed -> commit");
         self.log.commit_to(committed.index);
         let is_campaigning = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
-        if is_campaigning && self.log.has_unapplied_change()? {
+        if is_campaigning && self.log.has_unapplied_change() {
             debug!(self.logger, "a change of membership is among it -> stand no more until it is applied");
             self.become_follower(self.term, None);
         }

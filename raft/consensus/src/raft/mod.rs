@@ -217,7 +217,7 @@ impl Raft {
     /// Advances the clock by one tick.
     pub(super) fn tick(&mut self) {
         self.now = self.now + 1;
-        self.log.tick();
+        self.retry_storage();
         self.forwards.tick(self.now, self.config.election_ticks);
         self.tick_reads();
         self.tick_awaited_transfer();

@@ -64,12 +64,13 @@ impl Raft {
         }
         leader.reads.close_round();
         let echo = leader.reads.echo();
+        let leader_commit = committed.max(leader.first_of_term.previous());
         for (node, progress) in leader.progress.iter_mut() {
             // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it may be
             // called committed.
             let commit = committed.min(progress.matched);
             progress.commit_sent = progress.commit_sent.max(commit);
-            let message = Message::Heartbeat { commit, echo: echo.clone() };
+            let message = Message::Heartbeat { commit, leader_commit, echo: echo.clone() };
             self.outbox.immediate.push(Envelope { from: self.id, to: node, term: self.term, message });
         }
     }
@@ -274,7 +275,7 @@ impl Raft {
             self.require_same_committed(leader, theirs)?;
         }
         let learned = self.on_commit_notice(leader, commit);
-        self.send(leader, Message::HeartbeatResponse { echo });
+        self.send(leader, Message::HeartbeatResponse { echo, applied: self.log.applied() });
         learned
     }
 
@@ -394,6 +395,15 @@ impl Raft {
         Some(progress)
     }
 
+    /// Has the next `Ready` try again to read the entries that the storage could not return.
+    pub(crate) fn retry_storage(&mut self) {
+        self.log.retry_storage();
+        let Some(leader) = self.role.as_leader_mut() else { return };
+        for (_, progress) in leader.progress.iter_mut() {
+            progress.awaits_storage = false;
+        }
+    }
+
     /// The transport could not deliver a message to `node`. Appends that were sent without waiting for answers are
     /// probably lost, so the leader goes back to one append at a time.
     pub(crate) fn report_unreachable(&mut self, node: NodeId) {
@@ -462,9 +472,7 @@ fn next_append(
     if latest.as_ref().is_none_or(|batch| batch.previous.index != index) {
         *latest = match batch_after(index, log, config.max_message_bytes) {
             Err(error) if error.is_temporary() => {
-                // Try again when the follower has answered the next heartbeat.
-                progress.probe_from(progress.next);
-                progress.wait();
+                progress.await_storage();
                 return Ok(None);
             }
             batch => batch?,

@@ -28,7 +28,7 @@ pub(crate) fn snapshot_for(
     // follower that does not answer.
     progress.probe_from(progress.next);
     progress.wait();
-    if !progress.recent_active {
+    if !progress.recent_active || now < progress.next_snapshot_at {
         return Ok(None);
     }
     // If the last snapshot did not arrive, send the same one again as long as the log continues after it. The transport

@@ -7,7 +7,7 @@ use super::{Raft, election::Candidacy, role::StateRole};
 use crate::{
     error::StepError,
     message::{Envelope, Message},
-    types::{NodeId, Term},
+    types::{LogIndex, NodeId, Term},
 };
 
 impl Raft {
@@ -128,7 +128,7 @@ impl Raft {
             // §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
-                self.send(from, Message::HeartbeatResponse { echo: Bytes::new() });
+                self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO });
             }
             Message::PreVoteRequest { .. } => {
                 self.send(from, Message::PreVoteResponse { granted: false, committed: None });
@@ -188,7 +188,7 @@ impl Raft {
             }
             (Message::VerifyMatch { matched, losses }, Follower) => return self.on_verify_match(from, matched, losses),
             (Message::SnapshotRequest { snapshot }, Follower) => return self.on_snapshot_request(from, snapshot),
-            (Message::Heartbeat { commit, echo }, Follower) => return self.on_heartbeat(from, commit, echo),
+            (Message::Heartbeat { commit, echo, .. }, Follower) => return self.on_heartbeat(from, commit, echo),
             (Message::CommitNotice { commit }, Follower) => return self.on_commit_notice(from, commit),
 
             (Message::AppendAccepted { matched }, Leader) => return self.on_append_accepted(from, matched),
@@ -196,7 +196,7 @@ impl Raft {
                 return self.on_append_rejected(from, rejected, hint);
             }
             (Message::EntriesLost { hint, losses }, Leader) => return self.on_entries_lost(from, hint, losses),
-            (Message::HeartbeatResponse { echo }, Leader) => self.on_heartbeat_response(from, &echo),
+            (Message::HeartbeatResponse { echo, .. }, Leader) => self.on_heartbeat_response(from, &echo),
 
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
                 self.on_propose_refused(sequences, is_storage_full);

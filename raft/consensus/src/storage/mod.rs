@@ -77,6 +77,10 @@ pub struct RaftState {
 /// The log has the entries from [`first_index`](Self::first_index) to [`last_index`](Self::last_index). Earlier ones
 /// were compacted into a snapshot. All methods return at once, with what has been written so far. The core keeps recent
 /// entries in memory. So it reads from storage mainly when it starts, and for followers that are far behind.
+///
+/// A `Node` calls [`entries`](Self::entries) on another thread if the storage
+/// [waits for a device](StorageWriter::waits_for_device). Its main loop calls the other methods, so they must
+/// be quick: a large snapshot should be a [source](SnapshotData), and not be read at once.
 pub trait Storage: Send {
     /// The hard state, and the position and the membership of the snapshot, as last written. The node starts with them. Later
     /// it asks again, to check that its votes were written.
@@ -90,6 +94,7 @@ pub trait Storage: Send {
     /// # Errors
     /// [`StorageError::Compacted`] if `first` is before the first entry of the log, and [`StorageError::Unavailable`]
     /// if it is after the last one. An empty result is never returned instead of an error.
+    /// [`StorageError::LogTemporarilyUnavailable`] if they are being read in the background.
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError>;
 
     /// The term of the entry at `index`. This must also work for the last entry of the snapshot, right before the first
@@ -147,6 +152,10 @@ pub enum StorageError {
     /// before it was applied, the next `Ready` restores the state machine from the stored snapshot.
     #[error("entry {0} is damaged: ask again when it is repaired")]
     Damaged(LogIndex),
+    /// The entries are being read in the background. The core asks again after the next tick, or after
+    /// [`on_entries_fetched`](crate::RawNode::on_entries_fetched). It cannot wait while it is being created.
+    #[error("the entries are still being read: ask again later")]
+    LogTemporarilyUnavailable,
     /// The snapshot is still being created.
     #[error("the snapshot is not ready yet: ask again later")]
     SnapshotTemporarilyUnavailable,

@@ -116,8 +116,12 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (entry_id(), any::<u32>()).prop_map(|(matched, losses)| Message::VerifyMatch { matched, losses }),
         (entry_id(), any::<u32>()).prop_map(|(hint, losses)| Message::EntriesLost { hint, losses }),
         snapshot().prop_map(|snapshot| Message::SnapshotRequest { snapshot }),
-        (index(), bytes()).prop_map(|(commit, echo)| Message::Heartbeat { commit, echo }),
-        bytes().prop_map(|echo| Message::HeartbeatResponse { echo }),
+        (index(), index(), bytes()).prop_map(|(commit, leader_commit, echo)| Message::Heartbeat {
+            commit,
+            leader_commit,
+            echo
+        }),
+        (bytes(), index()).prop_map(|(echo, applied)| Message::HeartbeatResponse { echo, applied }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
         prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
         (prop::collection::vec(any::<u64>(), 0..4), 1..u64::MAX)

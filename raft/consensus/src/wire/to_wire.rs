@@ -51,9 +51,11 @@ fn body(message: &Message) -> proto::Message {
         Message::SnapshotRequest { snapshot: state } => {
             proto::Message { snapshot: Some(snapshot(state)), ..of_type(Type::Snapshot) }
         }
-        Message::Heartbeat { commit, echo } => heartbeat(*commit, echo.clone()),
-        Message::HeartbeatResponse { echo } => {
-            proto::Message { context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
+        Message::Heartbeat { commit, leader_commit, echo } => {
+            proto::Message { index: leader_commit.0, ..heartbeat(*commit, echo.clone()) }
+        }
+        Message::HeartbeatResponse { echo, applied } => {
+            proto::Message { index: applied.0, context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
         }
         Message::CommitNotice { commit } => heartbeat(*commit, Bytes::from_static(COMMIT_NOTICE)),
         Message::Propose { proposals } => {

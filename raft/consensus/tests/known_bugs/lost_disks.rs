@@ -216,7 +216,8 @@ fn c17_wiped_node_refuses_the_vote_too() {
 fn second_leader_of_a_term_is_refused() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Bytes::new() };
+    let heartbeat =
+        Message::Heartbeat { commit: LogIndex(0), leader_commit: LogIndex::ZERO, echo: Bytes::new() };
     cluster.step(envelope(3, 2, 1, heartbeat));
     assert!(matches!(cluster.refused[..], [StepError::SecondLeader { .. }]));
     assert_eq!(cluster.status(2).leader, Some(NodeId(1)));

@@ -177,7 +177,11 @@ fn c16_all_nodes_die_at_once() {
 #[test]
 fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[1], &[1]]);
-    let heartbeat = Message::Heartbeat { commit: LogIndex(9), echo: quorate_consensus::Bytes::new() };
+    let heartbeat = Message::Heartbeat {
+        commit: LogIndex(9),
+        leader_commit: LogIndex::ZERO,
+        echo: quorate_consensus::Bytes::new(),
+    };
     cluster.step(envelope(2, 1, 1, heartbeat));
     assert!(matches!(cluster.refused[..], [StepError::CommitBeyondLog { .. }]));
     assert_eq!((cluster.committed(1), cluster.terms(1)), (0, vec![1, 1]));

@@ -46,7 +46,8 @@ fn b10_write_ends_when_its_entry_is_replaced() {
     cluster.finish_write(1);
     assert_eq!(cluster.terms(1), [1, 1], "2@1 is on disk");
     assert_eq!(cluster.status(1).durable, LogIndex(1), "and no longer in the log");
-    let heartbeat = Message::Heartbeat { commit: LogIndex(2), echo: Bytes::new() };
+    let heartbeat =
+        Message::Heartbeat { commit: LogIndex(2), leader_commit: LogIndex::ZERO, echo: Bytes::new() };
     cluster.step(envelope(2, 1, 2, heartbeat));
     cluster.finish_writes(1);
     assert_eq!(
@@ -247,7 +248,12 @@ fn c10_only_durable_entries_are_applied() {
     assert_eq!(cluster.committed(1), 2, "by the disks of n2 and n3");
     cluster.finish_applies(1);
     assert_eq!(cluster.status(1).applied, LogIndex(1), "not while it leads");
-    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(2), echo: Bytes::new() }));
+    cluster.step(envelope(
+        2,
+        1,
+        2,
+        Message::Heartbeat { commit: LogIndex(2), leader_commit: LogIndex::ZERO, echo: Bytes::new() },
+    ));
     cluster.finish_applies(1);
     assert_eq!(
         (cluster.role(1), cluster.applied(1).len()),

@@ -116,7 +116,7 @@ fn f2_answer_to_a_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let echo = 1_000_u64.to_be_bytes().to_vec().into();
-    cluster.step(envelope(2, 1, 1, Message::HeartbeatResponse { echo }));
+    cluster.step(envelope(2, 1, 1, Message::HeartbeatResponse { echo, applied: LogIndex::ZERO }));
     cluster.read(1);
     assert_eq!(outcomes(&mut cluster, 1), [], "nobody was asked yet");
     cluster.settle();

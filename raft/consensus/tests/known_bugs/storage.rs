@@ -203,7 +203,11 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
     let (previous, entries) = (EntryId::new(1, 6), Entries::EMPTY);
     node.step(envelope(2, 1, 1, Message::AppendRequest { previous, entries, commit: LogIndex(3) })).unwrap();
     for commit in [3, 6] {
-        let heartbeat = Message::Heartbeat { commit: LogIndex(commit), echo: Bytes::new() };
+        let heartbeat = Message::Heartbeat {
+            commit: LogIndex(commit),
+            leader_commit: LogIndex::ZERO,
+            echo: Bytes::new(),
+        };
         node.step(envelope(2, 1, 1, heartbeat)).unwrap();
         while node.has_ready() {
             let ready = node.ready().unwrap();

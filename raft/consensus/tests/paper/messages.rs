@@ -28,7 +28,7 @@ pub(crate) fn empty_append() -> Message {
 }
 
 pub(crate) fn heartbeat(commit: u64) -> Message {
-    Message::Heartbeat { commit: LogIndex(commit), echo: Bytes::new() }
+    Message::Heartbeat { commit: LogIndex(commit), leader_commit: LogIndex::ZERO, echo: Bytes::new() }
 }
 
 pub(crate) fn accepted(matched: u64) -> Message {

@@ -25,9 +25,9 @@ impl World {
         let message = match self.dice(7) {
             0 => Message::VoteRequest { last, priority: 0, committed: None, transfer: false },
             1 => Message::PreVoteRequest { last, priority: 0, committed: None },
-            2 => Message::Heartbeat { commit, echo: Bytes::new() },
+            2 => Message::Heartbeat { commit, leader_commit: LogIndex::ZERO, echo: Bytes::new() },
             3 => Message::AppendRequest { previous: EntryId::ZERO, entries: Entries::EMPTY, commit },
-            4 => Message::HeartbeatResponse { echo: Bytes::new() },
+            4 => Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO },
             5 => Message::VoteResponse { granted: true, committed: None },
             _ => Message::AppendAccepted { matched: LogIndex(1) },
         };

@@ -70,6 +70,7 @@ kinds! {
     // Other members.
     MemberSilent: "member_silent", Warning, 0 s, "{} is no longer a silent member";
     FollowerBehind: "follower_behind", Warning, 0 s, "{} is no longer behind this server";
+    SnapshotUndelivered: "snapshot_undelivered", Warning, 0 s, "{} no longer waits for a snapshot of this node";
     MembershipDelayed: "membership_delayed", Warning, 10 s, "the delayed changes of members are done";
     RemovalDelayed: "removal_delayed", Warning, 30 s, "this server no longer waits for groups to leave a server";
     UpgradeDelayed: "upgrade_delayed", Warning, 3600 s, "nothing delays a new version of the state any more";

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn},
-    env::sync::Mutex,
+    env::{Instant, sync::Mutex},
     util::resource_errors::lacks_descriptor,
 };
 
@@ -81,6 +81,9 @@ pub(crate) struct ApplyReport {
     pub(crate) responses: usize,
     /// The number of queries and exports that were answered.
     pub(crate) answers: usize,
+    /// The time spent on entries, and that in which the state was copied for the snapshot.
+    pub(crate) apply_time: Duration,
+    pub(crate) copy_time: Duration,
     pub(crate) snapshot_task: Option<SnapshotTask>,
 }
 
@@ -89,10 +92,10 @@ pub(crate) struct ApplyReport {
 #[derive(Default)]
 pub(crate) struct Waiters {
     /// In the order of the log, each with the index of its first command.
-    commands: VecDeque<(LogIndex, Waiter)>,
-    queries: VecDeque<(AnyQuery, Waiter)>,
+    pub(super) commands: VecDeque<(LogIndex, Waiter)>,
+    pub(super) queries: VecDeque<(AnyQuery, Waiter)>,
     /// The client of the query or the export that the state machine is working on.
-    current: Option<Waiter>,
+    pub(super) current: Option<Waiter>,
 }
 
 /// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
@@ -251,7 +254,9 @@ impl<S: Machine> Applier<S> {
             }
             ApplyJob::BeginSnapshot(plan) => {
                 self.begin(Call::Snapshot, report)?;
+                let begin = Instant::now();
                 let write = self.begin_snapshot(&plan)?;
+                report.copy_time = begin.elapsed();
                 report.snapshot_task = Some(SnapshotTask { plan: *plan, write });
             }
             ApplyJob::Sync | ApplyJob::Stop => {
@@ -307,6 +312,7 @@ impl<S: Machine> Applier<S> {
         }
         self.is_in_batch = true;
         self.activity.begin(Call::Apply);
+        let begin = Instant::now();
         while !slice.is_over()
             && let Some(entries) = self.backlog.pop_front()
         {
@@ -330,6 +336,7 @@ impl<S: Machine> Applier<S> {
             }
         }
         self.applying = None;
+        report.apply_time += begin.elapsed();
         Ok(())
     }
 

@@ -1,9 +1,10 @@
-//! Records when this node last received a message from each member, and which members do not answer.
+//! Records when this node last received a message from each member, how far each has got, and which
+//! members do not answer.
 
 use std::time::Duration;
 
 use super::context::Context;
-use crate::consensus::{LogIndex, NodeId, RawNode, StateRole};
+use crate::consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole};
 
 #[derive(Default)]
 pub(crate) struct Contacts {
@@ -11,6 +12,8 @@ pub(crate) struct Contacts {
     heard: Vec<Contact>,
     /// The tick in which the leader, or its term, last changed.
     leadership_since: u64,
+    /// How far the log is committed, according to the last leader that this node has heard.
+    pub(super) leader_commit: LogIndex,
 }
 
 struct Contact {
@@ -19,6 +22,8 @@ struct Contact {
     tick: u64,
     /// Whether the member was reported as down after that message.
     is_down: bool,
+    /// What it has applied, according to its last answer to a heartbeat.
+    applied: LogIndex,
 }
 
 impl Contacts {
@@ -26,14 +31,26 @@ impl Contacts {
         self.leadership_since = now;
     }
 
-    /// Records that a message from `node` has arrived.
-    pub(crate) fn on_message(&mut self, node: NodeId, raw: &RawNode, now: u64) {
-        let contact = Contact { node, tick: now, is_down: false };
+    /// Records that a message has arrived.
+    pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode, now: u64) {
+        if let Message::Heartbeat { leader_commit, .. } = envelope.message
+            && envelope.term >= raw.hard_state().term
+        {
+            self.leader_commit = leader_commit;
+        } else if let Message::AppendRequest { commit, .. } = envelope.message {
+            // Heartbeats overtake appends, so this may be old.
+            self.leader_commit = self.leader_commit.max(commit);
+        }
+        let node = envelope.from;
         if let Some(known) = self.heard.iter_mut().find(|known| known.node == node) {
-            *known = contact;
+            known.tick = now;
+            known.is_down = false;
+            if let Message::HeartbeatResponse { applied, .. } = envelope.message {
+                known.applied = applied;
+            }
         } else if raw.membership().contains(node) {
             // Record only members. Otherwise a non-member could fill the memory with any number of ids.
-            self.heard.push(contact);
+            self.heard.push(Contact { node, tick: now, is_down: false, applied: LogIndex::ZERO });
         }
     }
 
@@ -87,17 +104,29 @@ impl Contacts {
         context.now() > since + timeout
     }
 
-    /// Returns the other voters that have answered this leader recently, and how much of its log each of them has.
-    pub(super) fn successors(&self, raw: &RawNode, context: &Context) -> Vec<(NodeId, LogIndex)> {
+    /// Returns the voter that could serve soonest, of those that have answered this leader recently, and the
+    /// last entry that it has applied. It is the `avoided` one only if there is no other.
+    pub(super) fn successor(
+        &self,
+        avoided: Option<NodeId>,
+        raw: &RawNode,
+        context: &Context,
+    ) -> Option<(NodeId, LogIndex)> {
+        if raw.role() != StateRole::Leader {
+            return None;
+        }
         let status = raw.status();
-        // Each check for a quorum clears `recent_active`. Until the next answers arrive, use the time of the last message.
-        let has_answers = status.progress.iter().any(|(_, progress)| progress.recent_active);
-        let voters = status.progress.iter().filter(|(node, progress)| {
-            let is_active =
-                if has_answers { progress.recent_active } else { !self.is_silent(*node, context) };
-            let is_down = self.heard.iter().any(|contact| contact.node == *node && contact.is_down);
-            status.membership.voters.incoming.contains(*node) && is_active && !is_down
+        let candidates = status.progress.iter().filter_map(|(node, progress)| {
+            let contact = self.heard.iter().find(|contact| contact.node == *node)?;
+            let is_alive = !contact.is_down && !self.is_silent(*node, context);
+            let rank = (
+                avoided != Some(*node),
+                contact.applied.min(progress.matched),
+                progress.matched,
+                contact.tick,
+            );
+            (is_alive && status.membership.voters.incoming.contains(*node)).then_some((rank, *node))
         });
-        voters.map(|(node, progress)| (*node, progress.matched)).collect()
+        candidates.max().map(|((_, applied, ..), node)| (node, applied))
     }
 }

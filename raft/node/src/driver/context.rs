@@ -14,10 +14,15 @@ use crate::{
 /// And when a cluster starts, the other nodes may still be starting.
 const ELECTION_TIMEOUTS: u64 = 10;
 
+/// After this number of attempts to send a snapshot, a leader warns.
+const SNAPSHOT_ATTEMPTS: u32 = 5;
+
 pub(crate) struct Context {
     pub(crate) options: Options,
     pub(crate) election_ticks: u64,
     pub(crate) heartbeat_ticks: u64,
+    /// The maximum size of the stored entries that wait for the applier of a follower.
+    pub(super) max_backlog_bytes: u64,
     pub(crate) counters: Counters,
     pub(crate) conditions: Conditions,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
@@ -30,6 +35,7 @@ impl Context {
     pub(super) fn new(config: &Config, options: Options, conditions: Conditions) -> Self {
         let (election_ticks, heartbeat_ticks) = (config.election_ticks.into(), config.heartbeat_ticks.into());
         Self {
+            max_backlog_bytes: options.catch_up_log_bytes.max(config.max_applying_bytes as u64),
             options,
             election_ticks,
             heartbeat_ticks,
@@ -50,6 +56,12 @@ impl Context {
         self.options.request_timeout_ticks(self.election_ticks)
     }
 
+    /// Returns for how many ticks the state machine of a leader may be stuck, or behind that of another
+    /// voter.
+    pub(super) const fn stall_ticks(&self) -> u64 {
+        5 * self.election_ticks
+    }
+
     pub(crate) fn logger(&self) -> &Logger {
         self.conditions.logger()
     }
@@ -63,6 +75,7 @@ impl Context {
         // A server checks its named groups together, because thousands of them would miss the same member.
         if !self.conditions.is_of_named_group() {
             self.check_silent_members(raw, contacts);
+            self.check_snapshots(raw);
         }
     }
 
@@ -89,6 +102,23 @@ impl Context {
         };
         let silent: Vec<_> = contacts.silent_members(raw, self).into_iter().map(condition).collect();
         self.conditions.replace(&[Kind::MemberSilent], &silent);
+    }
+
+    fn check_snapshots(&self, raw: &RawNode) {
+        let mut found = Vec::new();
+        for (member, progress) in raw.status().progress {
+            if let Some(snapshot) = progress.snapshot
+                && progress.snapshot_attempts >= SNAPSHOT_ATTEMPTS
+            {
+                let message = format!(
+                    "a snapshot of {} bytes does not reach {member}: check that the transport allows this size \
+                     (`max_snapshot_bytes`), and that {member} has room for it",
+                    snapshot.data.size()
+                );
+                found.push((self.conditions.about(member), Kind::SnapshotUndelivered, message));
+            }
+        }
+        self.conditions.replace(&[Kind::SnapshotUndelivered], &found);
     }
 
     pub(super) fn check_leader(&self, raw: &RawNode) {

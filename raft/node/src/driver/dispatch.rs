@@ -11,17 +11,12 @@ use crate::{
         activity::{Activity, Call},
         machine::Machine,
     },
-    consensus::{Entries, EntryId, LogIndex, Snapshot, StateRole},
+    consensus::{Entries, EntryId, LogIndex, Ready, Snapshot, StateRole},
+    health::{Kind, raise},
     request::batch::Waiter,
     state_machine::SessionUsage,
     status::failure::Failure,
 };
-
-/// The time, in election timeouts, for which a leader's state machine may make no progress although it has work.
-const STALL_TIMEOUTS: u64 = 5;
-/// The same for a command of a state in memory. That has no disk that could hang, so the command is usually just slow, and
-/// would be so on the next leader too.
-const STALL_TIMEOUTS_OF_COMMANDS: u64 = 60;
 
 pub(crate) struct Dispatch {
     /// The next jobs for the applier, in their order.
@@ -39,8 +34,12 @@ pub(crate) struct Dispatch {
     /// If it does: the number of ticks since it got the first entries that it has not been told to sync.
     unsynced_ticks: Option<u32>,
     pub(crate) activity: Arc<Activity>,
-    /// The progress of the call that a leader's state machine was in at the last tick, and the tick since which it is there.
-    stall: Option<(u64, u64)>,
+    /// The call that the state machine was in at the last tick, with its progress.
+    pub(super) call: Option<(Call, u64)>,
+    /// For how many ticks that has not changed.
+    pub(super) stalled_ticks: u64,
+    /// While the applier cannot take all committed entries: about how many bytes the log has after `last`.
+    pub(super) backlog_bytes: u64,
 }
 
 impl Dispatch {
@@ -57,7 +56,9 @@ impl Dispatch {
             // The previous process may have ended between a commit and its sync.
             unsynced_ticks: is_durable.then_some(0),
             activity: Arc::clone(&applier.activity),
-            stall: None,
+            call: None,
+            stalled_ticks: 0,
+            backlog_bytes: 0,
         }
     }
 
@@ -69,6 +70,7 @@ impl Dispatch {
                 "the applier gets every committed entry once, in order"
             );
             self.last = run.last_id().unwrap_or(self.last);
+            self.backlog_bytes = self.backlog_bytes.saturating_sub(run.bytes() as u64);
         }
         self.unsynced_ticks = self.unsynced_ticks.or(self.is_durable.then_some(0));
         self.jobs.push(ApplyJob::Apply { entries, waiters });
@@ -96,24 +98,57 @@ impl Dispatch {
         }
     }
 
-    /// Counts a tick. If this node should give up its leadership now, returns for how many ticks its state machine hangs.
-    ///
-    /// The heartbeats go on meanwhile. So no other node would start an election, although this one can answer no client.
-    pub(super) fn on_tick(&mut self, role: StateRole, context: &Context) -> Option<u64> {
+    /// Counts the entries that `ready` adds to the backlog. `commit` is the commit index.
+    pub(crate) fn count_backlog(&mut self, ready: &Ready, commit: LogIndex) {
+        if self.last.index >= commit || ready.snapshot.is_some() {
+            self.backlog_bytes = 0;
+        } else {
+            self.backlog_bytes += ready.entries.iter().map(|run| run.bytes() as u64).sum::<u64>();
+        }
+    }
+
+    /// Returns whether a follower must ignore further entries. It can compact only what it has applied, so
+    /// its log would grow without a limit. If it does not catch up, it gets a snapshot instead.
+    pub(crate) fn is_backlog_full(&self, context: &Context) -> bool {
+        self.backlog_bytes > context.max_backlog_bytes
+    }
+
+    /// Returns `true` once for each `ticks` in which the state machine has work and makes no progress.
+    pub(super) const fn has_stalled_for_another(&self, ticks: u64) -> bool {
+        self.stalled_ticks > 0 && self.stalled_ticks.is_multiple_of(ticks)
+    }
+
+    /// Returns whether the requests that wait for the state machine time out in this tick. On a server that
+    /// leads, they do not: its clients have their own timeouts, and would only send them here again.
+    pub(crate) fn has_timed_out(&self, role: StateRole, context: &Context) -> bool {
+        let is_leading_server = role == StateRole::Leader && context.conditions.is_of_replica();
+        !is_leading_server && self.has_stalled_for_another(context.request_timeout())
+    }
+
+    pub(super) fn on_tick(&mut self, context: &Context) {
         self.unsynced_ticks = self.unsynced_ticks.map(|ticks| ticks.saturating_add(1));
         let sync_after = context.options.overrides.sync_state_after;
         if self.unsynced_ticks.is_some_and(|ticks| context.options.tick.saturating_mul(ticks) >= sync_after) {
             self.sync();
         }
-        let (call, progress) = self.activity.current().filter(|_| role == StateRole::Leader).unzip();
-        let stall = self.stall.filter(|(before, _)| progress == Some(*before));
-        self.stall = stall.or(progress.map(|progress| (progress, context.now())));
-        let ticks = context.now() - stall?.1;
-        let timeouts = if call == Some(Call::Apply) && !self.is_durable {
-            STALL_TIMEOUTS_OF_COMMANDS
+        let before = std::mem::replace(&mut self.call, self.activity.current());
+        self.stalled_ticks = if before.is_some() && before == self.call { self.stalled_ticks + 1 } else { 0 };
+        // A server has a watchdog for this, which also sees quiesced replicas.
+        if context.conditions.is_of_replica() {
+            return;
+        }
+        if let Some((call, _)) = self.call
+            && self.stalled_ticks >= context.request_timeout()
+        {
+            raise!(
+                context.conditions,
+                Kind::ReplicaStalled,
+                "the state machine does not return from `{}`, so requests time out: look for an endless loop, \
+                 a lock or a slow disk",
+                call.name()
+            );
         } else {
-            STALL_TIMEOUTS
-        };
-        ticks.is_multiple_of(timeouts * context.election_ticks).then_some(ticks)
+            context.conditions.clear(Kind::ReplicaStalled);
+        }
     }
 }

@@ -16,7 +16,7 @@ pub(crate) mod snapshots;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use self::{
     contacts::Contacts,
@@ -30,20 +30,21 @@ use self::{
     snapshots::{
         Snapshots,
         compaction::Compaction,
-        streaming::{StreamedSnapshots, StreamingStorage},
+        streaming::{StorageReads, StreamedSnapshots, StreamingStorage},
     },
     transfers::{HandOver, Transfers},
     writes::Writes,
 };
 use super::{
     applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
-    error::{StartError, StopReason},
+    error::StartError,
     options::Options,
     status::NodeStatus,
 };
 use crate::{
     consensus::{
-        Config, EntryId, Envelope, Leadership, LogIndex, NodeId, RawNode, StateRole, Storage, StorageWriter,
+        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, StateRole, Storage,
+        StorageError, StorageWriter,
     },
     env::sync::Mutex,
     group::GroupId,
@@ -73,8 +74,7 @@ pub(crate) struct Driver {
     pub(super) guards: GuardIssuer,
     /// `None` unless the state machine [measures time](Machine::log_clock).
     pub(super) log_clock: Option<LogClock>,
-    /// See [`StreamingStorage::failure`].
-    pub(super) read_failure: Arc<OnceLock<StopReason>>,
+    pub(super) storage_reads: Arc<StorageReads>,
 }
 
 impl Driver {
@@ -97,15 +97,16 @@ impl Driver {
         let (log, context) = (storage.reader(), Context::new(&config, options, conditions));
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
+        let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
         let recovered = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
         let superseded = (recovered.index > snapshot_index).then_some(snapshot_index);
         let (seed, copies) = (config.seed, StreamedSnapshots::default());
-        let read_failure = Arc::default();
+        let storage_reads = Arc::default();
         let streaming = StreamingStorage {
             storage: storage.reader(),
             copies: copies.clone(),
             superseded,
-            failure: Arc::clone(&read_failure),
+            reads: Arc::clone(&storage_reads),
         };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
         let index = raw.status().applied;
@@ -114,22 +115,28 @@ impl Driver {
         let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
         let applier = Applier::new(state_machine, recovered);
         applier.activity.on_applied(index);
-        let mut compaction = Compaction::new(context.options.compact_after_bytes, seed, snapshot_index);
-        compaction.count_stored(&log, index)?;
+        let commit = raw.hard_state().commit;
+        let mut dispatch = Dispatch::new(&applier, applied);
+        let mut compaction = Compaction::new(&context.options, seed, snapshot_index);
+        // What earlier runs have left counts too, or a node that is restarted often would exceed its limits.
+        dispatch.backlog_bytes = stored_bytes(&log, index, commit)?;
+        compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
+        compaction.snapshot_bytes = snapshot_bytes;
+        compaction.replay_end = if dispatch.is_durable { index } else { commit };
         let saver = Arc::new(Mutex::new(storage.snapshot_saver()));
         let driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
-            dispatch: Dispatch::new(&applier, applied),
+            dispatch,
             proposals: Proposals::new(applied, check),
             reads: Reads::default(),
-            membership: MembershipChanges::new(raw.hard_state().commit),
+            membership: MembershipChanges::new(commit),
             transfers: Transfers::default(),
-            snapshots: Snapshots { compaction, saver, copies, task: None },
+            snapshots: Snapshots { compaction, saver, copies, task: None, has_warned: false },
             contacts: Contacts::default(),
             guards,
             log_clock,
-            read_failure,
+            storage_reads,
             raw,
             context,
         };
@@ -140,10 +147,11 @@ impl Driver {
     pub(super) fn check_timeouts(&mut self) {
         let (raw, context) = (&mut self.raw, &mut self.context);
         self.proposals.on_tick(context);
-        self.reads.on_tick(raw, &self.dispatch, context.now());
+        self.dispatch.on_tick(context);
+        self.reads.on_tick(raw, &self.dispatch, context);
         self.membership.on_tick(context.now());
         self.transfers.on_tick(context.now());
-        self.snapshots.compaction.on_tick();
+        self.snapshots.compaction.on_tick(context.options.tick);
         self.snapshots.copies.on_tick();
         context.check_conditions(raw, &self.contacts);
         if let Some(attempt) = self.writes.retry_if_full(context) {
@@ -153,11 +161,26 @@ impl Driver {
             }
             self.transfers.hand_over(HandOver::DiskFull, raw, &self.contacts, context);
         }
-        if let Some(ticks) = self.dispatch.on_tick(raw.role(), context) {
-            self.transfers.hand_over(HandOver::Stalled { ticks }, raw, &self.contacts, context);
-        }
+        self.transfers.hand_over_if_slow(raw, &self.dispatch, &self.contacts, context);
         if let Some(clock) = self.log_clock.as_mut().filter(|_| !self.proposals.is_paused()) {
             clock.on_tick(raw, self.dispatch.applied);
+        }
+    }
+
+    /// If this node could not serve clients, hides what it has applied, so that its leader prefers another
+    /// successor.
+    pub(super) fn hide_applied_if_unfit(&mut self) {
+        let is_stuck = self.dispatch.stalled_ticks >= self.context.stall_ticks();
+        if is_stuck
+            || self.dispatch.failure.is_some()
+            || self.writes.is_full()
+            || self.transfers.is_stopping()
+        {
+            for envelope in &mut self.outbox {
+                if let Message::HeartbeatResponse { applied, .. } = &mut envelope.message {
+                    *applied = LogIndex::ZERO;
+                }
+            }
         }
     }
 
@@ -182,7 +205,7 @@ impl Driver {
         if let Some(clock) = self.log_clock.as_mut().filter(|_| report.applied.is_some()) {
             clock.on_applied(report.status.next_deadline);
         }
-        self.snapshots.on_applied(&mut report, &self.dispatch);
+        self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);
         self.dispatch.on_applied(report);
     }
 
@@ -237,8 +260,14 @@ impl Driver {
 
     /// Returns the current status of the node, without what only its loop knows.
     pub(crate) fn status(&self) -> NodeStatus {
+        let core = self.raw.status();
+        let mut leader_commit = self.contacts.leader_commit.max(core.hard_state.commit);
+        if core.role == StateRole::Leader {
+            leader_commit = leader_commit.min(core.last_index);
+        }
         NodeStatus {
-            core: self.raw.status(),
+            core,
+            leader_commit,
             queued_requests: 0,
             queued_messages: 0,
             waiting_proposals: self.proposals.len(),
@@ -258,6 +287,17 @@ impl Driver {
             conditions: self.context.conditions.clone(),
         }
     }
+}
+
+/// Returns the size of the stored entries after `after`, up to `last`. It reads a MiB at a time.
+fn stored_bytes(log: &impl Storage, mut after: LogIndex, last: LogIndex) -> Result<u64, StorageError> {
+    let mut bytes = 0;
+    while after < last {
+        let entries = log.entries(after.next(), last, 1 << 20)?;
+        bytes += entries.bytes() as u64;
+        after = entries.last_id().map_or(last, |id| id.index);
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

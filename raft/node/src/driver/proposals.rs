@@ -23,6 +23,10 @@ use crate::{
     },
 };
 
+/// Commands wait one more tick for so many bytes of the largest one. Otherwise a command that needs longer
+/// than the timeout to cross a link would be repeated for ever.
+const BYTES_PER_TICK: usize = 8 << 10;
+
 /// One or more commands that a client has proposed together.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Bytes>,
@@ -39,7 +43,9 @@ pub(crate) struct Proposals {
     /// The clients whose commands were proposed, and are not committed yet.
     pub(crate) pending: PendingProposals,
     /// The number of commands whose clients the applier has.
-    pub(super) dispatched: usize,
+    pub(crate) dispatched: usize,
+    /// The size of the largest command that may still be waiting, and the tick in which it was proposed.
+    largest: (usize, u64),
     pause: Option<Pause>,
     pub(crate) budget: MemoryBudget,
     pub(crate) check: Check,
@@ -64,6 +70,7 @@ impl Proposals {
             queued: 0,
             pending,
             dispatched: 0,
+            largest: (0, 0),
             pause: None,
             budget,
             check,
@@ -101,6 +108,8 @@ impl Proposals {
             if let Some(term) = proposal.term.filter(|term| !leads(term)) {
                 proposal.waiter.fail(Outcome::refused(RefusalReason::TermNotLed { term }, raw.leader()));
             } else if self.budget.has_room(raw.uncommitted_bytes()) {
+                let bytes = proposal.commands.iter().map(Bytes::len).max().unwrap_or(0);
+                self.largest = self.largest.max((bytes, context.now()));
                 return Some(proposal);
             } else {
                 refuse_as_busy(proposal, raw, context);
@@ -149,7 +158,12 @@ impl Proposals {
     }
 
     pub(super) fn on_tick(&mut self, context: &Context) {
-        self.pending.on_tick(context.now(), context.request_timeout());
+        let (bytes, since) = self.largest;
+        let timeout = context.request_timeout() + (bytes / BYTES_PER_TICK) as u64;
+        self.pending.on_tick(context.now(), timeout);
+        if self.pending.len() == 0 || context.now() > since + timeout {
+            self.largest = (0, 0);
+        }
     }
 
     /// Holds new commands back for `time`, and ends an earlier pause. Tells `client` the commit index as soon as the

@@ -33,7 +33,7 @@ pub(crate) struct Reads {
     /// The number of queries and exports in all stages.
     waiting: usize,
     /// The number of those whose clients the applier has.
-    pub(super) dispatched: usize,
+    pub(crate) dispatched: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,8 +152,11 @@ impl Reads {
     }
 
     /// Refuses the reads whose deadline has passed. The time in which the applier works on the committed entries that a read waits
-    /// for does not count, because another attempt would have to wait for as many.
-    pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, now: u64) {
+    /// for does not count, because another attempt would have to wait for as many. That ends when the applier
+    /// is stuck.
+    pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
+        let now = context.now();
+        let is_stuck = dispatch.has_timed_out(raw.role(), context);
         let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
         self.stages.retain(|stage, reads| {
             // The core returns a read index only together with the entries up to there.
@@ -161,7 +164,7 @@ impl Reads {
             if awaits_entries && dispatch.applied < dispatch.last.index {
                 reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
             }
-            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now) {
+            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now || is_stuck) {
                 self.waiting -= 1;
                 read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
             }

@@ -2,10 +2,12 @@
 
 use slog::{debug, info, warn};
 
-use super::{contacts::Contacts, context::Context};
+use super::{contacts::Contacts, context::Context, dispatch::Dispatch};
 use crate::{
+    applier::activity::Call,
     consensus::{
-        NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError, TransferOutcome,
+        LogIndex, NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError,
+        TransferOutcome,
     },
     request::{
         outcome::{Outcome, Refusal, RefusalReason},
@@ -20,8 +22,10 @@ pub(crate) struct Transfers {
     /// The clients whose target seems to lead already, each with the read that must confirm this, and the
     /// last tick in which it waits.
     verifying: Vec<(ReadId, Completion<()>, u64)>,
-    /// The number of hand-overs that this node has tried.
-    attempts: usize,
+    /// An entry that another voter has applied before this leader, and the tick in which that was noticed.
+    lag: Option<(LogIndex, u64)>,
+    /// The target of the last transfer, if that has timed out. It may be unable to win an election.
+    failed_target: Option<NodeId>,
     /// If the node is stopping: the tick in which it stops at the latest.
     stop_deadline: Option<u64>,
     /// Whether a node that is stopping waits for the end of a transfer.
@@ -33,10 +37,8 @@ pub(crate) struct Transfers {
 pub(super) enum HandOver {
     Stop,
     DiskFull,
-    /// The state machine has made no progress for this number of ticks.
-    Stalled {
-        ticks: u64,
-    },
+    /// The state machine is stuck, or far behind that of another voter.
+    Slow,
 }
 
 impl Transfers {
@@ -89,6 +91,7 @@ impl Transfers {
         // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
         // `begin_stop` may have replaced it with a transfer to another node.
         self.is_handing_over &= outcome == TransferOutcome::Cancelled;
+        self.failed_target = (outcome == TransferOutcome::TimedOut).then_some(to);
         // If there are several transfers to the same target, the oldest one has ended.
         if let Some((_, completion)) = self.requested.extract_if(.., |(target, _)| *target == to).next() {
             completion.complete(if outcome == TransferOutcome::Done {
@@ -109,6 +112,31 @@ impl Transfers {
         }
     }
 
+    /// Transfers leadership if another voter would answer clients much sooner. The heartbeats of a slow
+    /// leader go on, so no other node would start an election. A command that is slow everywhere is no
+    /// reason.
+    pub(super) fn hand_over_if_slow(
+        &mut self,
+        raw: &mut RawNode,
+        dispatch: &Dispatch,
+        contacts: &Contacts,
+        context: &Context,
+    ) {
+        let lag = self.lag.take().filter(|(index, _)| dispatch.applied < *index);
+        let Some((_, theirs)) = contacts.successor(None, raw, context) else { return };
+        let (index, since) = lag.unwrap_or((theirs, context.now()));
+        let is_behind = context.now() >= since + context.stall_ticks() && theirs >= index;
+        // Without commands, nobody gets ahead of a leader that hangs in a query.
+        let is_stuck = dispatch.has_stalled_for_another(context.stall_ticks())
+            && !matches!(dispatch.call, Some((Call::Apply, _)))
+            && theirs >= raw.hard_state().commit;
+        if is_behind || is_stuck {
+            self.hand_over(HandOver::Slow, raw, contacts, context);
+        } else {
+            self.lag = Some((index, since));
+        }
+    }
+
     /// Transfers leadership, if this node has it and another voter is reachable.
     pub(super) fn hand_over(
         &mut self,
@@ -117,16 +145,12 @@ impl Transfers {
         contacts: &Contacts,
         context: &Context,
     ) {
-        let successors = contacts.successors(raw, context);
-        let successor = if reason == HandOver::Stop {
+        if reason == HandOver::Stop {
             self.is_handing_over = false;
-            successors.iter().max_by_key(|(_, matched)| *matched)
-        } else {
-            // The successor may have the same problem, so try another one each time.
-            self.attempts += 1;
-            successors.get(self.attempts % successors.len().max(1))
-        };
-        let (Some(&(to, _)), logger) = (successor, context.logger()) else { return };
+            self.failed_target = None;
+        }
+        let Some((to, _)) = contacts.successor(self.failed_target, raw, context) else { return };
+        let logger = context.logger();
         match (reason, raw.transfer_leader(to)) {
             (HandOver::Stop, Ok(()) | Err(TransferError::InProgress { .. })) => {
                 info!(logger, # "election", "transferring leadership to {to} before this node stops");
@@ -135,10 +159,10 @@ impl Transfers {
             (HandOver::DiskFull, Ok(())) => {
                 debug!(logger, "storage is full -> try to transfer leadership"; "to" => %to);
             }
-            (HandOver::Stalled { ticks }, Ok(())) => warn!(
+            (HandOver::Slow, Ok(())) => warn!(
                 logger,
-                "the state machine has made no progress for {ticks} ticks -> transfer leadership to {to}; check its disk, \
-                 and whether a command takes this long"
+                "the state machine is stuck, or far behind that of {to} -> transfer leadership to it; check \
+                 whether this machine is overloaded, or its disk slow"
             ),
             (_, Err(error)) => debug!(logger, "{error} -> do not transfer leadership"),
         }

@@ -185,7 +185,7 @@ impl Bench {
             } else if let Message::AppendRequest { previous, entries, .. } = message {
                 Message::AppendAccepted { matched: entries.last_id().unwrap_or(previous).index }
             } else if let Message::Heartbeat { echo, .. } = message {
-                Message::HeartbeatResponse { echo }
+                Message::HeartbeatResponse { echo, applied: LogIndex::ZERO }
             } else {
                 continue;
             };
@@ -197,7 +197,7 @@ impl Bench {
     }
 
     fn heartbeat() -> Message {
-        Message::Heartbeat { commit: LogIndex::ZERO, echo: Bytes::new() }
+        Message::Heartbeat { commit: LogIndex::ZERO, leader_commit: LogIndex::ZERO, echo: Bytes::new() }
     }
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use self::failure::Failure;
 use super::{error::StopReason, guard::SharedGuard};
 use crate::{
-    consensus::{NodeId, ProgressState, Status},
+    consensus::{LogIndex, NodeId, ProgressState, Status},
     health::Conditions,
     state_machine::SessionUsage,
 };
@@ -33,6 +33,8 @@ use crate::{
 pub struct NodeStatus {
     /// The status of the consensus algorithm; at most a tick old.
     pub core: Status,
+    /// The leader's commit index, as far as this node has heard. It may be beyond the end of this node's log.
+    pub leader_commit: LogIndex,
     /// The number of commands and queries in the node's queue.
     pub queued_requests: usize,
     /// The number of messages from peers in the node's queue.

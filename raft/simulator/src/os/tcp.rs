@@ -49,7 +49,8 @@ pub(super) struct Tcp {
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
     /// When each link has sent its earlier segments. With another bandwidth, it has another queue.
-    free_at: BTreeMap<(Route, u64), Nanos>,
+    /// Connections within a machine cross no link, so each has its own.
+    free_at: BTreeMap<(Route, u64, Option<Descriptor>), Nanos>,
     pub(super) blocked: BTreeSet<Route>,
     pub(super) refusing: BTreeSet<Route>,
     /// Both ends of each connection, until both are closed. Their descriptors differ in the lowest bit.
@@ -166,7 +167,8 @@ impl Kernel {
         let latency = self.draw_latency(route);
         self.add_to_digest(bytes as u64);
         let Some(socket) = self.tcp.sockets.get_mut(&sender) else { return };
-        let free_at = self.tcp.free_at.entry((route, bandwidth)).or_default();
+        let free_at =
+            self.tcp.free_at.entry((route, bandwidth, (route.0 == route.1).then_some(sender))).or_default();
         *free_at = (*free_at).max(self.now) + bytes as u64 * 1_000_000_000 / bandwidth;
         let at = (*free_at + latency).max(socket.in_flight.back().map_or(0, |(at, _)| *at));
         socket.unread_bytes += bytes;

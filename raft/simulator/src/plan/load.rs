@@ -30,6 +30,8 @@ pub enum SlowPart {
     Sync,
     /// Applying a command.
     Apply,
+    /// One command, after a few seconds. The later ones take a moment too.
+    Stall,
     /// Decoding a snapshot, to restore or to verify it.
     Restore,
 }

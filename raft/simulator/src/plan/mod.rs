@@ -67,7 +67,8 @@ pub struct Plan {
     /// repeats and reorders messages. A user's workload runs on servers in any case.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bare_nodes: bool,
-    /// Clients send large commands, and the only actions are orderly restarts. A user's workload replaces this.
+    /// Clients send large commands, and the only actions are orderly restarts. A user's workload replaces
+    /// this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
     /// Whether a thread waits for the leadership of the main group on each server. It always does with a user's workload.

@@ -5,8 +5,8 @@ use std::{fmt, str::FromStr};
 use super::{Plan, drawing};
 use crate::counts::Count;
 
-/// The kind of plan that is drawn from a seed. In most profiles, the seed also draws the settings, and turns on a random
-/// subset of the faults of networks, processes, disks and clocks.
+/// The kind of plan that is drawn from a seed. In most profiles, the seed also draws the settings, and turns
+/// on a random subset of the faults of networks, processes, disks and clocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[non_exhaustive]
 pub enum Profile {
@@ -28,8 +28,8 @@ pub enum Profile {
     Damage,
     /// Bare nodes, with a transport that loses, repeats and reorders messages.
     Nodes,
-    /// Large commands and states, slow links, one slow server and orderly restarts. It has no other faults, and
-    /// the default settings, with all limits in bytes divided by one number.
+    /// Large commands and states, slow links, one slow server and orderly restarts. It has no other faults,
+    /// and the default settings, with all limits in bytes divided by one number.
     Heavy,
 }
 

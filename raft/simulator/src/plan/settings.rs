@@ -119,7 +119,6 @@ settings! {
         request_timeout: Option<Duration>,
         stop_transfer_ticks: u32,
         compact_after_bytes: usize,
-        keep_entries: u64,
         catch_up_log_bytes: u64,
         epoch: u64,
     }
@@ -134,7 +133,7 @@ settings! {
         max_events_per_iteration: usize = 1_024,
         #[serde(with = "serde_micros")]
         stop_timeout: Duration = Duration::from_secs(10),
-        snapshot_expansion_factor: u32 = 4,
+        snapshot_expansion_factor: u32 = 2,
         #[serde(with = "serde_micros")]
         sync_state_after: Duration = Duration::from_secs(1),
     }

@@ -13,7 +13,7 @@ fn plan(actions: u64) -> Plan {
     let mut plan = Profile::Mixed.draw(1, Some(5));
     plan.spares = 2;
     (plan.clients.count, plan.clients.requests, plan.clients.lost) = (4, 1000, 10);
-    (plan.nodes.max_message_bytes, plan.nodes.keep_entries) = (4096, 10);
+    (plan.nodes.max_message_bytes, plan.nodes.catch_up_log_bytes) = (4096, 10);
     plan.network = NetworkConditions { lost: 10, doubled: 10, ..NetworkConditions::fair() };
     plan.fault_phase = SECOND * 3600;
     let action = |number| match (Target::Machine(1 + number % 5), number % 7) {
@@ -73,13 +73,13 @@ fn relevant_actions_and_settings_are_kept_and_minimized() {
             && plan.clients.requests >= 77
             && plan.fault_phase >= SECOND * 10
             && plan.network.lost > 0
-            && plan.nodes.keep_entries == 10
+            && plan.nodes.catch_up_log_bytes == 10
     };
     let shrunk = shrink_while(&plan(400), 10_000, breaks).plan;
     assert_eq!(shrunk.actions.len(), 3);
     assert_eq!((shrunk.voters, shrunk.clients.requests, shrunk.fault_phase), (4, 77, SECOND * 10));
     assert_eq!(
-        (shrunk.network.lost, shrunk.network.doubled, shrunk.nodes.keep_entries),
+        (shrunk.network.lost, shrunk.network.doubled, shrunk.nodes.catch_up_log_bytes),
         (plan(0).network.lost, 0, 10)
     );
 }

@@ -70,6 +70,8 @@ impl Reconciler {
             (has_role && main.leader.is_some()).then_some(main)
         };
         let main = when(ready).await;
+        let commit = self.cluster.main_status().leader_commit;
+        when(|| (self.cluster.main_status().core.applied >= commit).then_some(())).await;
         let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
         let others = list(others);
         let together = if others.is_empty() { others } else { format!(", together with {others}") };

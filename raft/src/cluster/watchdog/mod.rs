@@ -247,7 +247,8 @@ impl Check<'_> {
 struct ReplicaMonitor {
     /// A later replica of the group on this server has another id.
     node: Option<NodeId>,
-    /// The end of its log when it first knew a leader. Until it has applied that, nobody knows whether its state works.
+    /// The end of its log when it has found a leader, or that leader's commit index. Until it has applied
+    /// that, its state may be of any age, and nobody knows whether it works.
     backlog: Option<u64>,
     /// Whether the last check has found nothing wrong with it or its followers.
     is_healthy: bool,
@@ -285,6 +286,8 @@ impl Check<'_> {
             .map(|lasted| (call.filter(|_| in_call.is_some()).map(|(call, _)| call), lasted));
         // The status of a replica that does not run says nothing about its followers.
         let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);
+        // A replica also falls behind while it does not run.
+        monitor.applied.observe(status.applied(), status.leader_commit.0, self.time);
         let has_caught_up = is_running && self.has_caught_up(name, &status, monitor);
         let all_keep_up = is_running && self.followers_keep_up(replica.group, &status, monitor);
         // The node raises the conditions for a missing leader and a full disk itself.
@@ -332,16 +335,18 @@ impl Check<'_> {
     }
 
     fn has_caught_up(&mut self, name: &str, status: &NodeStatus, monitor: &mut ReplicaMonitor) -> bool {
-        let (applied, last) = (status.applied(), status.core.last_index.0);
+        let applied = status.applied();
+        let last = status.core.last_index.max(status.leader_commit).0;
         // The leader may replace the end of the log by fewer entries.
-        monitor.backlog =
-            monitor.backlog.or(status.core.leader.map(|_| last)).map(|backlog| backlog.min(last));
+        monitor.backlog = status.core.leader.map(|_| monitor.backlog.unwrap_or(last).min(last));
         // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
             && self.cluster.context.metadata.has_synced();
-        let is_late = monitor.applied.observe(applied, status.core.hard_state.commit.0, self.time);
-        if has_started && !is_late {
+        // Without a leader, the node raises a condition itself.
+        if (has_started && !monitor.applied.is_late)
+            || (status.core.leader.is_none() && status.counters.leader_changes > 0)
+        {
             return true;
         }
         let message = format!(

@@ -34,7 +34,7 @@ pub(super) struct LagTimer {
     /// An index to reach, and when it was the latest one.
     target: u64,
     since: Duration,
-    is_late: bool,
+    pub(super) is_late: bool,
 }
 
 impl LagTimer {

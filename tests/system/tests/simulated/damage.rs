@@ -20,15 +20,15 @@ fn long(number: usize) -> String {
     format!("{:.<2000}", format!("<{number}>"))
 }
 
-/// Has a server make a snapshot after so many bytes, and keep so many entries before it.
-fn compacting(builder: ServerBuilder<Words>, bytes: usize, kept: u64) -> ServerBuilder<Words> {
-    builder.configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (bytes, kept))
+/// Has a server make a snapshot after so many bytes.
+fn compacting(builder: ServerBuilder<Words>, bytes: usize) -> ServerBuilder<Words> {
+    builder.configure(|config| config.node.compact_after_bytes = bytes)
 }
 
 fn start_with_damaged_snapshots<const N: usize>() {
     let addresses = addresses::<N>();
     let start_all = || {
-        let builder = |address: &String| compacting(server(address).cluster(&addresses), 8_000, 40);
+        let builder = |address: &String| compacting(server(address).cluster(&addresses), 8_000);
         start(addresses.each_ref().map(builder)).map(Result::unwrap)
     };
     let servers = start_all();
@@ -68,11 +68,10 @@ fn running_replica_gets_past_a_damaged_entry_that_others_compacted() {
         let start = |at: usize| {
             let builder = server(&addresses[at]);
             let builder = if at == 0 { builder } else { builder.join(&addresses[0]) };
-            let builder =
-                compacting(builder, if at == 1 { usize::MAX } else { 4_000 }, 0).configure(|config| {
-                    config.raft.max_applying_bytes = 1_000;
-                    config.raft.overrides.max_committed_bytes_per_ready = 1_000;
-                });
+            let builder = compacting(builder, if at == 1 { usize::MAX } else { 4_000 }).configure(|config| {
+                config.raft.max_applying_bytes = 1_000;
+                config.raft.overrides.max_committed_bytes_per_ready = 1_000;
+            });
             builder.start(Words::default()).unwrap()
         };
         let voters = |server: &Server<Words>| server.status().unwrap().core.membership.voters.nodes().count();
@@ -110,7 +109,7 @@ fn committed_entries_that_the_leader_lacks_are_reported_and_kept() {
         let (addresses, log) = (addresses::<3>(), Log::default());
         let path = |at: usize| directory(&addresses[at]);
         let again = |at: usize| {
-            let builder = compacting(server(&addresses[at]), 100_000, 0).logger(log.logger());
+            let builder = compacting(server(&addresses[at]), 100_000).logger(log.logger());
             builder.configure(|config| config.node.catch_up_log_bytes = 0).start(Words::default()).unwrap()
         };
         drop(cluster(&addresses));
@@ -171,7 +170,7 @@ impl Replicated for Documents {
 }
 
 fn start_with_documents(address: &str) -> (Server<Words>, Group<Documents>) {
-    let server = compacting(server(address), 30_000, 0).start(Words::default()).unwrap();
+    let server = compacting(server(address), 30_000).start(Words::default()).unwrap();
     let group = server.group("documents").start(Documents::default()).unwrap();
     (server, group)
 }

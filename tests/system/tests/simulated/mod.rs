@@ -33,6 +33,7 @@ mod fencing_tokens;
 mod groups;
 mod guest;
 mod health;
+mod large_data;
 mod leader_failure;
 mod log_messages;
 mod members;

@@ -206,7 +206,7 @@ fn the_snapshot_before_a_damaged_one_is_used() {
     simulate(|| {
         let (path, mut count) = (unused(), 0);
         let server = start_one(server_in(&path, "127.0.0.1:0").configure(|config| {
-            (config.node.compact_after_bytes, config.node.keep_entries) = (4_000, 40);
+            config.node.compact_after_bytes = 4_000;
         }));
         // The log must not begin with its first entry any more.
         while count < 80 || server.status().unwrap().counters.snapshots_made < 2 {

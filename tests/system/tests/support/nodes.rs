@@ -86,6 +86,8 @@ impl Gate {
 pub(crate) struct Journal {
     pub(crate) gate: Gate,
     pub(crate) snapshot_gate: Gate,
+    /// How long each command takes.
+    pub(crate) apply_time: Arc<Mutex<Duration>>,
     lines: Arc<Mutex<Vec<String>>>,
     panics_when_dropped: bool,
     has_endless_snapshots: bool,
@@ -110,6 +112,10 @@ impl StateMachine for Journal {
 
     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
         self.gate.pass();
+        let time = *self.apply_time.lock();
+        if !time.is_zero() {
+            sleep(time);
+        }
         match &**command {
             b"panic" => panic!("it was told to"),
             b"panic when dropped" => self.panics_when_dropped = true,
@@ -166,11 +172,15 @@ pub(crate) enum Method {
 }
 
 #[derive(Clone, Default)]
-struct Faults(Arc<Mutex<Option<(Method, Fault)>>>);
+struct Faults {
+    failing: Arc<Mutex<Option<(Method, Fault)>>>,
+    /// How long each read of entries takes.
+    read_time: Arc<Mutex<Duration>>,
+}
 
 impl Faults {
     fn check(&self, method: Method) -> Result<(), StorageError> {
-        let fault = *self.0.lock();
+        let fault = *self.failing.lock();
         match fault {
             Some((failing, fault)) if failing == method => Err(fault()),
             _ => Ok(()),
@@ -187,7 +197,12 @@ impl<S: Storage> Storage for Reader<S> {
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         self.1.check(Method::Entries)?;
-        self.0.entries(first, last, max_bytes)
+        let entries = self.0.entries(first, last, max_bytes);
+        let time = *self.1.read_time.lock();
+        if !time.is_zero() {
+            sleep(time);
+        }
+        entries
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
@@ -239,11 +254,15 @@ impl<W: StorageWriter> Disk<W> {
     }
 
     pub(crate) fn fail_in(&self, method: Method, fault: Fault) {
-        *self.faults.0.lock() = Some((method, fault));
+        *self.faults.failing.lock() = Some((method, fault));
+    }
+
+    pub(crate) fn set_read_time(&self, time: Duration) {
+        *self.faults.read_time.lock() = time;
     }
 
     pub(crate) fn stop_failing(&self) {
-        *self.faults.0.lock() = None;
+        *self.faults.failing.lock() = None;
     }
 }
 

@@ -45,6 +45,8 @@ struct SentForward {
 impl PendingForwards {
     /// After so many election timeouts without an answer, the outcome of a proposal is reported as unknown.
     const TIMEOUT: u32 = 2;
+    /// It gets one more tick for so many bytes of the largest message, which has to cross a link twice.
+    const BYTES_PER_TICK: usize = 4 << 10;
 
     /// `boot` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
     pub(crate) fn new(config: &Config, boot: u32) -> Self {
@@ -164,7 +166,8 @@ impl PendingForwards {
     }
 
     pub(crate) fn tick(&mut self, now: Tick, election_ticks: u32) {
-        let timeout = election_ticks.saturating_mul(Self::TIMEOUT);
+        let for_size = u32::try_from(self.window.largest() / Self::BYTES_PER_TICK).unwrap_or(u32::MAX);
+        let timeout = election_ticks.saturating_mul(Self::TIMEOUT).saturating_add(for_size);
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
             // Otherwise, the last batch would wait for one timeout after another.
             if self.window.is_full() {

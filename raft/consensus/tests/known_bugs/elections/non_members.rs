@@ -7,7 +7,7 @@ const ELECTION: u32 = 10;
 const HUGE: u64 = u64::MAX / 2;
 
 fn heartbeat() -> Message {
-    Message::Heartbeat { commit: LogIndex(0), echo: Bytes::new() }
+    Message::Heartbeat { commit: LogIndex(0), leader_commit: LogIndex::ZERO, echo: Bytes::new() }
 }
 
 fn vote_request(committed: Option<EntryId>) -> Message {
@@ -23,7 +23,11 @@ fn j31_term_near_the_maximum_does_not_stop_elections() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for id in 1..=3 {
-        for message in [heartbeat(), vote_request(None), Message::HeartbeatResponse { echo: Bytes::new() }] {
+        for message in [
+            heartbeat(),
+            vote_request(None),
+            Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO },
+        ] {
             cluster.step(envelope(99, id, HUGE, message));
         }
         assert_eq!(cluster.term(id), 1, "the leader is alive, so a stranger is not believed");

@@ -63,7 +63,12 @@ fn j10_truncation_lowers_the_durable_index() {
     cluster.hold_writes(1);
     let replace = append(2, 1, 2, EntryId::new(1, 5), run_after(5, &[2; 5]), 5);
     cluster.step(replace.clone());
-    cluster.step(envelope(2, 1, 2, Message::Heartbeat { commit: LogIndex(5), echo: Bytes::new() }));
+    cluster.step(envelope(
+        2,
+        1,
+        2,
+        Message::Heartbeat { commit: LogIndex(5), leader_commit: LogIndex::ZERO, echo: Bytes::new() },
+    ));
     cluster.step(append(2, 1, 2, EntryId::new(1, 5), Entries::EMPTY, 5));
     cluster.step(append(2, 1, 2, EntryId::new(2, 10), Entries::EMPTY, 5));
     cluster.step(replace);

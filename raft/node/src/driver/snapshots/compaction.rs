@@ -5,13 +5,13 @@
 //! continue after the snapshot that it gets. So the leader keeps the entries that its followers still need, up to a
 //! limit: see [`Options::catch_up_log_bytes`].
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::RangeInclusive, time::Duration};
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
 
 use crate::{
-    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot, Storage, StorageError},
+    consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot},
     options::Options,
     writer::WriteJob,
 };
@@ -19,8 +19,14 @@ use crate::{
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// How much of the stored log is read at a time.
-const READ_BYTES: usize = 1 << 20;
+/// A snapshot is also due after this much time in `apply`, which a restart would have to spend again. But
+/// that time must also be this many times as long as the last snapshot has taken.
+const REPLAY_TIME: Duration = Duration::from_secs(4);
+const REPLAY_TIME_FACTOR: u32 = 2;
+
+/// At which percentage of its limits a snapshot is due. All nodes apply the same entries. With the same
+/// limits, they would all make their snapshots at the same time, and clients would notice the load.
+const PERCENT: RangeInclusive<u32> = 75..=125;
 
 /// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each retry.
 const RETRY_TIMEOUTS: u64 = 10;
@@ -28,15 +34,25 @@ const RETRY_TIMEOUTS: u64 = 10;
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
 pub(crate) struct Compaction {
     after_bytes: u64,
-    /// Random numbers, so that the nodes make their snapshots at different times: see
-    /// [`draw_due_after`](Self::draw_due_after).
+    expansion_factor: u64,
     rng: Pcg64,
-    /// The size of the entries, in bytes, that must be applied before the next snapshot is due.
-    due_after: u64,
-    /// The size of all entries that the applier was given since the start, in bytes.
+    /// See [`PERCENT`].
+    percent: u32,
+    /// The size of the latest snapshot, and how long it has taken.
+    pub(crate) snapshot_bytes: u64,
+    snapshot_time: Duration,
+    /// The time that the entries since then have taken.
+    pub(super) apply_time: Duration,
+    /// The value of `dispatched_bytes` when it was begun.
+    begun_at_bytes: u64,
+    /// The last entry that it removes from the log, unless followers need more.
+    usual_base: LogIndex,
+    /// No snapshot is due until the log is applied up to here after a start, so that the node serves first.
+    pub(crate) replay_end: LogIndex,
+    /// The size of all entries that the applier was given, since the snapshot with which the node has
+    /// started.
     dispatched_bytes: u64,
-    /// The indexes up to which the log may be compacted: the end of each snapshot that was begun, oldest first. There
-    /// is always at least one.
+    /// The indexes up to which the log may be compacted, oldest first. There is always at least one.
     points: VecDeque<CompactionPoint>,
     /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
     snapshot_index: LogIndex,
@@ -61,11 +77,19 @@ struct CompactionPoint {
 
 impl Compaction {
     /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot.
-    pub(crate) fn new(after_bytes: usize, seed: u64, snapshot_index: LogIndex) -> Self {
-        let mut compaction = Self {
-            after_bytes: after_bytes as u64,
-            rng: Pcg64::seed_from_u64(seed),
-            due_after: 0,
+    pub(crate) fn new(options: &Options, seed: u64, snapshot_index: LogIndex) -> Self {
+        let mut rng = Pcg64::seed_from_u64(seed);
+        Self {
+            after_bytes: options.compact_after_bytes as u64,
+            expansion_factor: options.overrides.snapshot_expansion_factor.into(),
+            percent: rng.random_range(PERCENT),
+            rng,
+            snapshot_bytes: 0,
+            snapshot_time: Duration::ZERO,
+            apply_time: Duration::ZERO,
+            begun_at_bytes: 0,
+            usual_base: snapshot_index,
+            replay_end: LogIndex::ZERO,
             dispatched_bytes: 0,
             points: VecDeque::from([CompactionPoint { index: snapshot_index, dispatched_bytes: 0 }]),
             snapshot_index,
@@ -74,43 +98,25 @@ impl Compaction {
             failures: 0,
             retry_in: None,
             discarded: LogIndex::ZERO,
-        };
-        compaction.draw_due_after(compaction.after_bytes);
-        compaction
-    }
-
-    /// Counts the entries up to `applied`, which a state on disk has got in earlier runs. Otherwise a node
-    /// that is restarted often would never compact its log.
-    pub(crate) fn count_stored(&mut self, log: &impl Storage, applied: LogIndex) -> Result<(), StorageError> {
-        let mut next = self.snapshot_index.next();
-        while next <= applied {
-            let entries = log.entries(next, applied, READ_BYTES)?;
-            self.on_dispatched(entries.bytes());
-            next = entries.last_id().map_or(applied, |last| last.index).next();
-        }
-        Ok(())
-    }
-
-    /// Draws when the next snapshot is due, at random between three and five quarters of `after_bytes`. All nodes apply
-    /// the same entries. With the same limit, they would all make their snapshots at the same time, and clients would
-    /// notice the load.
-    fn draw_due_after(&mut self, after_bytes: u64) {
-        let quarter = after_bytes / 4;
-        let least = after_bytes - quarter;
-        self.due_after = least.saturating_add(self.rng.random_range(0..=2 * quarter));
-    }
-
-    /// Postpones the next snapshot if the latest one is large: see [`Options::compact_after_bytes`].
-    pub(crate) fn on_snapshot_size(&mut self, bytes: u64, expansion_factor: u32) {
-        let after_bytes = bytes.saturating_mul(expansion_factor.into());
-        if bytes > SMALL_SNAPSHOT_BYTES && after_bytes > self.after_bytes {
-            self.draw_due_after(after_bytes);
         }
     }
 
-    /// Adds the size of entries that the applier was given.
-    pub(crate) fn on_dispatched(&mut self, bytes: usize) {
-        self.dispatched_bytes += bytes as u64;
+    /// Adds the size of the entries up to `last`, which the applier was given.
+    pub(crate) fn on_dispatched(&mut self, last: LogIndex, bytes: u64) {
+        self.dispatched_bytes += bytes;
+        if self.points.back().is_none_or(|point| self.bytes_since(point) > self.after_bytes / 16) {
+            self.add_point(last);
+        }
+    }
+
+    fn add_point(&mut self, index: LogIndex) {
+        self.points.push_back(CompactionPoint { index, dispatched_bytes: self.dispatched_bytes });
+    }
+
+    /// Records that the applier has copied the state for a snapshot, in this time.
+    pub(super) fn on_copied(&mut self, time: Duration) {
+        self.snapshot_time = time;
+        self.apply_time = Duration::ZERO;
     }
 
     /// Returns the size of the entries since `point`.
@@ -122,7 +128,9 @@ impl Compaction {
     pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
         (self.snapshot_index, self.failures, self.retry_in) = (last, 0, None);
         self.points.clear();
-        self.points.push_back(CompactionPoint { index: last, dispatched_bytes: self.dispatched_bytes });
+        self.add_point(last);
+        self.apply_time = Duration::ZERO;
+        self.begun_at_bytes = self.dispatched_bytes;
     }
 
     /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that the
@@ -132,27 +140,55 @@ impl Compaction {
     }
 
     /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must begin it.
-    pub(crate) fn take_due(&mut self, dispatched: LogIndex) -> bool {
-        let bytes = self.points.back().map_or(0, |point| self.bytes_since(point));
-        let has_grown = bytes > self.due_after || self.is_urgent;
-        let is_due = !self.is_in_progress && has_grown && dispatched > self.snapshot_index;
+    pub(crate) fn take_due(&mut self, dispatched: LogIndex, applied: LogIndex) -> bool {
+        let is_wanted =
+            self.is_urgent || (applied >= self.replay_end && self.is_enabled() && self.has_grown());
+        let is_due = !self.is_in_progress && is_wanted && dispatched > self.snapshot_index;
         if is_due {
-            (self.is_in_progress, self.is_urgent) = (true, false);
-            debug_assert!(
-                self.points.back().is_none_or(|point| point.index <= dispatched),
-                "compaction points are ordered by their indexes"
-            );
-            self.points
-                .push_back(CompactionPoint { index: dispatched, dispatched_bytes: self.dispatched_bytes });
-            self.draw_due_after(self.after_bytes);
+            self.is_in_progress = true;
+            self.add_point(dispatched);
+            self.usual_base = self.choose_base().unwrap_or(dispatched);
+            self.is_urgent = false;
+            self.begun_at_bytes = self.dispatched_bytes;
+            self.percent = self.rng.random_range(PERCENT);
         }
         is_due
     }
 
+    /// Returns after which entry the log should go on, for a snapshot that begins now.
+    fn choose_base(&self) -> Option<LogIndex> {
+        if self.is_urgent {
+            // The storage may lack room.
+            return None;
+        }
+        let may_stay = |point: &&CompactionPoint| {
+            // With the entries after it, the previous snapshot can replace this one if that gets damaged.
+            let is_previous = point.index == self.snapshot_index && point.index > LogIndex::ZERO;
+            let bytes = self.bytes_since(point);
+            bytes <= self.after_bytes / 4 || (is_previous && bytes / 2 <= self.after_bytes)
+        };
+        self.points.iter().find(may_stay).map(|point| point.index)
+    }
+
+    /// Returns whether the entries since the last snapshot are large or slow enough for the next one.
+    fn has_grown(&self) -> bool {
+        let mut max_bytes = self.after_bytes;
+        if self.snapshot_bytes > SMALL_SNAPSHOT_BYTES {
+            max_bytes = max_bytes.max(self.snapshot_bytes.saturating_mul(self.expansion_factor));
+        }
+        let max_time = REPLAY_TIME.max(self.snapshot_time.saturating_mul(REPLAY_TIME_FACTOR));
+        self.dispatched_bytes - self.begun_at_bytes > max_bytes.saturating_mul(self.percent.into()) / 100
+            || self.apply_time > max_time.saturating_mul(self.percent) / 100
+    }
+
+    /// The largest possible `after_bytes` means that the node never makes snapshots.
+    const fn is_enabled(&self) -> bool {
+        self.after_bytes < usize::MAX as u64
+    }
+
     /// Makes the next snapshot due at once.
     pub(crate) fn force_snapshot(&mut self) {
-        // The largest possible `after_bytes` means that the node never makes snapshots.
-        self.is_urgent |= self.after_bytes < usize::MAX as u64;
+        self.is_urgent |= self.is_enabled();
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
@@ -164,28 +200,27 @@ impl Compaction {
         self.snapshot_index >= last
     }
 
-    /// Returns how many entries stay in the log before a snapshot of `bytes` that ends at `last`: at least
-    /// [`Options::keep_entries`], and those that the followers still need, within the limits. Also returns a follower
+    /// Returns how many entries stay in the log before the latest snapshot, which ends at `last`: the usual
+    /// ones, and those that the followers still need, within the limits. Also returns a follower
     /// that receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
     pub(crate) fn entries_to_keep(
         &mut self,
         last: LogIndex,
-        bytes: u64,
         followers: &[(NodeId, Progress)],
         options: &Options,
     ) -> (u64, Option<NodeId>) {
         // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots that were sent.
         let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
-        let largest = sent.map(|sent| sent.data.size()).fold(bytes, u64::max);
+        let largest = sent.map(|sent| sent.data.size()).fold(self.snapshot_bytes, u64::max);
         // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
         // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
         // of 2 leaves time to install it.
         let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
-        while self.points.len() > 1 && self.bytes_since(&self.points[0]) > max_bytes {
+        let usual = self.usual_base;
+        while self.points[0].index < usual && self.bytes_since(&self.points[0]) > max_bytes {
             self.points.pop_front();
         }
-        let usual = LogIndex(last.0.saturating_sub(options.keep_entries));
         // The last entry that is deleted.
         let mut base = usual;
         let mut too_slow = None;
@@ -258,7 +293,10 @@ impl Compaction {
         !is_due && self.retry_in.is_none() && !self.is_in_progress
     }
 
-    pub(crate) fn on_tick(&mut self) {
+    pub(crate) fn on_tick(&mut self, tick: Duration) {
+        if self.is_in_progress {
+            self.snapshot_time += tick;
+        }
         self.retry_in = self.retry_in.map(|ticks| ticks.saturating_sub(1));
         self.is_urgent |= self.retry_in.take_if(|ticks| *ticks == 0).is_some();
     }
@@ -284,7 +322,19 @@ mod tests {
     use crate::consensus::{Config, MemStorage, Membership, RawNode, StorageWriter, discard_logger};
 
     fn compaction(after_bytes: usize, kept: LogIndex) -> Compaction {
-        Compaction::new(after_bytes, 1, kept)
+        seeded(after_bytes, 1, kept)
+    }
+
+    fn seeded(compact_after_bytes: usize, seed: u64, kept: LogIndex) -> Compaction {
+        Compaction::new(&Options { compact_after_bytes, ..Options::default() }, seed, kept)
+    }
+
+    impl Compaction {
+        /// Dispatches and applies entries of this size up to `index`. Returns whether a snapshot is due.
+        fn apply(&mut self, index: u64, bytes: u64) -> bool {
+            self.on_dispatched(LogIndex(index), bytes);
+            self.take_due(LogIndex(index), LogIndex(index))
+        }
     }
 
     #[test]
@@ -292,44 +342,38 @@ mod tests {
         let mut compaction = compaction(usize::MAX, LogIndex(0));
         assert!(!compaction.discard_through(LogIndex(5), true));
         compaction.force_snapshot();
-        assert!(compaction.take_due(LogIndex(5)));
+        assert!(compaction.apply(5, 0));
     }
 
     #[test]
     fn many_failures_within_a_moment_do_not_postpone_the_retry() {
         let mut compaction = compaction(0, LogIndex(0));
         for index in 1..=8 {
-            compaction.on_dispatched(1);
-            assert!(compaction.take_due(LogIndex(index)));
+            assert!(compaction.apply(index, 1));
             compaction.on_failed(1);
         }
-        (0..RETRY_TIMEOUTS).for_each(|_| compaction.on_tick());
-        assert!(compaction.take_due(LogIndex(8)));
+        (0..RETRY_TIMEOUTS).for_each(|_| compaction.on_tick(Duration::ZERO));
+        assert!(compaction.apply(8, 0));
     }
 
     #[test]
     fn snapshot_is_due_after_the_byte_threshold_and_one_at_a_time() {
         let mut compaction = compaction(100, LogIndex(5));
-        compaction.on_dispatched(75);
-        assert!(!compaction.take_due(LogIndex(9)));
-        compaction.on_dispatched(51);
-        assert!(!compaction.take_due(LogIndex(5)), "the one in storage contains as much");
-        assert!(compaction.take_due(LogIndex(9)));
-        compaction.on_dispatched(500);
-        assert!(!compaction.take_due(LogIndex(12)));
+        assert!(!compaction.apply(9, 75));
+        assert!(!compaction.apply(5, 51), "the one in storage contains as much");
+        assert!(compaction.apply(9, 0));
+        assert!(!compaction.apply(12, 500));
         compaction.on_ended();
-        assert!(compaction.take_due(LogIndex(12)));
+        assert!(compaction.apply(12, 0));
     }
 
     #[test]
     fn a_large_snapshot_postpones_the_next_one() {
         let mebibytes_until_due = |snapshot_bytes, factor| {
             let mut compaction = compaction(1_000, LogIndex::ZERO);
-            compaction.on_snapshot_size(snapshot_bytes, factor);
-            (1..).find(|_| {
-                compaction.on_dispatched(1 << 20);
-                compaction.take_due(LogIndex(1))
-            })
+            compaction.snapshot_bytes = snapshot_bytes;
+            compaction.expansion_factor = factor;
+            (1..).find(|_| compaction.apply(1, 1 << 20))
         };
         assert!((Some(300)..=Some(501)).contains(&mebibytes_until_due(100 << 20, 4)));
         assert_eq!(mebibytes_until_due(100 << 20, 0), Some(1));
@@ -339,10 +383,9 @@ mod tests {
     #[test]
     fn snapshot_threshold_is_jittered_between_nodes() {
         let moments = |seed| {
-            let mut compaction = Compaction::new(1 << 20, seed, LogIndex::ZERO);
+            let mut compaction = seeded(1 << 20, seed, LogIndex::ZERO);
             let mut is_due = |index: &u64| {
-                compaction.on_dispatched(100);
-                let is_due = compaction.take_due(LogIndex(*index));
+                let is_due = compaction.apply(*index, 100);
                 if is_due {
                     compaction.on_ended();
                 }
@@ -360,23 +403,33 @@ mod tests {
     #[test]
     fn a_snapshot_from_the_leader_overtakes_the_one_under_way() {
         let mut compaction = compaction(0, LogIndex(0));
-        compaction.on_dispatched(1);
-        assert!(compaction.take_due(LogIndex(3)));
+        assert!(compaction.apply(3, 1));
         compaction.on_snapshot_from_leader(LogIndex(8));
         assert!(!compaction.is_newer(LogIndex(3)));
         compaction.on_installed(LogIndex(3));
         assert!(compaction.awaits_restore(LogIndex(5)), "the older snapshot was already being installed");
     }
 
-    /// Creates snapshots that end at 10, 20, … 100, with 100 bytes between each two.
-    fn with_cuts() -> Compaction {
-        let mut compaction = compaction(0, LogIndex(0));
-        for index in 1..=10 {
-            compaction.on_dispatched(100);
-            assert!(compaction.take_due(LogIndex(10 * index)));
-            compaction.on_ended();
-        }
-        compaction
+    #[test]
+    fn slow_commands_make_a_snapshot_due_but_snapshots_keep_a_bounded_share_of_the_time() {
+        let seconds_until_due = |snapshot_seconds| {
+            let mut compaction = compaction(1 << 20, LogIndex::ZERO);
+            compaction.on_copied(Duration::from_secs(snapshot_seconds));
+            (1..100).find(|second| {
+                compaction.apply_time += Duration::from_secs(1);
+                compaction.apply(*second, 1)
+            })
+        };
+        assert!((Some(4)..=Some(6)).contains(&seconds_until_due(0)));
+        assert!((Some(16)..=Some(26)).contains(&seconds_until_due(10)));
+    }
+
+    #[test]
+    fn no_snapshot_is_due_while_the_log_is_replayed() {
+        let mut compaction = compaction(100, LogIndex::ZERO);
+        compaction.replay_end = LogIndex(9);
+        assert!(!compaction.apply(8, 1_000));
+        assert!(compaction.apply(9, 1));
     }
 
     /// Returns a follower that has everything up to `matched`.
@@ -394,31 +447,33 @@ mod tests {
         (NodeId(2), progress)
     }
 
-    /// Returns how many entries stay in the log before a snapshot of 1,000 bytes that ends at 100.
-    fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64) -> u64 {
+    /// Returns how many of 100 entries of 10 bytes stay in the log before a snapshot of this size.
+    fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64, snapshot_bytes: u64) -> u64 {
+        let mut compaction = compaction(200, LogIndex::ZERO);
+        for index in 1..20 {
+            compaction.on_dispatched(LogIndex(5 * index), 50);
+        }
+        assert!(compaction.apply(100, 50));
+        compaction.snapshot_bytes = snapshot_bytes;
         let followers: Vec<_> = matched.iter().map(|index| follower(*index)).collect();
-        let options = Options { keep_entries: 5, catch_up_log_bytes, ..Options::default() };
-        with_cuts().entries_to_keep(LogIndex(100), 1000, &followers, &options).0
+        let options = Options { catch_up_log_bytes, ..Options::default() };
+        compaction.entries_to_keep(LogIndex(100), &followers, &options).0
     }
 
     #[test]
     fn the_log_keeps_what_followers_lack_up_to_a_limit() {
-        assert_eq!(entries_to_keep(&[], 1000), 5);
-        assert_eq!(entries_to_keep(&[100, 97], 1000), 5, "that much is kept in any case");
-        assert_eq!(entries_to_keep(&[100, 57], 1000), 50, "it is cut where a snapshot ended");
-        assert_eq!(entries_to_keep(&[57, 31], 1000), 70);
-        assert_eq!(entries_to_keep(&[57, 31], 600), 50, "who lacks more than the limit is sent a snapshot");
-        assert_eq!(entries_to_keep(&[31], 600), 5);
-        assert_eq!(entries_to_keep(&[31], 0), 5);
+        assert_eq!(entries_to_keep(&[], 1000, 1000), 5);
+        assert_eq!(entries_to_keep(&[100, 97], 1000, 1000), 5, "that much is kept in any case");
+        assert_eq!(entries_to_keep(&[100, 57], 1000, 1000), 45, "it is cut where a batch ended");
+        assert_eq!(entries_to_keep(&[57, 31], 1000, 1000), 70);
+        assert_eq!(entries_to_keep(&[57, 31], 600, 1000), 45, "who lacks more is sent a snapshot");
+        assert_eq!(entries_to_keep(&[31], 600, 1000), 5);
+        assert_eq!(entries_to_keep(&[31], 0, 1000), 5);
     }
 
     #[test]
     fn log_retained_for_followers_is_bounded_by_the_snapshot_size() {
-        let mut compaction = with_cuts();
-        compaction.on_dispatched(1500);
-        let follower = [follower(80)];
-        let options = Options { keep_entries: 0, ..Options::default() };
-        assert_eq!(compaction.entries_to_keep(LogIndex(100), 900, &follower, &options), (20, None));
-        assert_eq!(compaction.entries_to_keep(LogIndex(100), 800, &follower, &options), (0, None));
+        assert_eq!(entries_to_keep(&[30], 1000, 350), 70);
+        assert_eq!(entries_to_keep(&[30], 1000, 349), 5);
     }
 }

@@ -14,6 +14,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use slog::debug;
@@ -34,12 +35,17 @@ use crate::{
     health::{Kind, event, raise},
 };
 
+/// Clients notice if the state is paused for this long while it is copied.
+const SLOW_COPY: Duration = Duration::from_millis(250);
+
 pub(crate) struct Snapshots {
     pub(crate) compaction: Compaction,
     pub(super) saver: SharedSaver,
     pub(super) copies: StreamedSnapshots,
     /// The snapshot that another thread must write next.
     pub(crate) task: Option<Box<SnapshotTask>>,
+    /// Whether the node has warned of a [slow copy](SLOW_COPY).
+    pub(super) has_warned: bool,
 }
 
 /// A copy of a node's state at one entry of the log, from [`Handle::export`](crate::Handle::export).
@@ -132,6 +138,7 @@ impl Snapshots {
     /// Handles a snapshot from the leader that is about to be written.
     pub(crate) fn on_received(&mut self, snapshot: &Snapshot, context: &Context) {
         self.compaction.on_snapshot_from_leader(snapshot.last.index);
+        self.compaction.snapshot_bytes = snapshot.data.size();
         context.conditions.clear(Kind::SnapshotFailed);
     }
 
@@ -147,7 +154,7 @@ impl Snapshots {
         // Changes of membership are applied when their entries are given to the applier. So this is the membership as
         // of entry `last`.
         let (last, membership, logger) = (dispatch.last, raw.membership(), context.logger());
-        let saver = if self.compaction.take_due(last.index) {
+        let saver = if self.compaction.take_due(last.index, dispatch.applied) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
             Some(Arc::clone(&self.saver))
         } else if !self.compaction.awaits_restore(last.index)
@@ -164,13 +171,30 @@ impl Snapshots {
     }
 
     /// Processes a report of the applier, before `dispatch` does.
-    pub(super) fn on_applied(&mut self, report: &mut ApplyReport, dispatch: &Dispatch) {
+    pub(super) fn on_applied(&mut self, report: &mut ApplyReport, dispatch: &Dispatch, context: &Context) {
+        // A state on disk does not apply its entries again after a restart.
+        if !dispatch.is_durable {
+            self.compaction.apply_time += report.apply_time;
+        }
+        if report.copy_time >= SLOW_COPY && !dispatch.is_durable && !self.has_warned {
+            self.has_warned = true;
+            event!(
+                context.conditions,
+                "slow_clone",
+                "commands have waited for {:.0?} while the state was cloned for a snapshot: keep a large state \
+                 in persistent collections, such as those of the crate `rpds`, whose clones cost almost nothing",
+                report.copy_time
+            );
+        }
         if let Some(task) = report.snapshot_task.take() {
             debug_assert!(
                 self.compaction.is_in_progress(),
                 "the applier begins only snapshots that were asked for"
             );
             debug_assert!(self.task.is_none(), "one snapshot is made at a time");
+            if task.plan.saver.is_some() {
+                self.compaction.on_copied(report.copy_time);
+            }
             self.task = Some(Box::new(task));
         }
         if report.restored > 0 && dispatch.is_durable {
@@ -203,9 +227,9 @@ impl Snapshots {
                 "the leader's snapshot is newer than snapshot {last} -> drop it"
             );
         }
-        self.compaction.on_snapshot_size(bytes, options.overrides.snapshot_expansion_factor);
+        self.compaction.snapshot_bytes = bytes;
         let followers = raw.status().progress;
-        let (keep, too_slow) = self.compaction.entries_to_keep(last.index, bytes, &followers, options);
+        let (keep, too_slow) = self.compaction.entries_to_keep(last.index, &followers, options);
         if let Some(follower) = too_slow {
             event!(
                 context.conditions,

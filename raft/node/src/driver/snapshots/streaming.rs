@@ -21,6 +21,7 @@ use crate::{
     },
     env::{sync::Mutex, thread},
     error::StopReason,
+    fetcher::Fetcher,
     util::pipe::pipe,
 };
 
@@ -78,8 +79,16 @@ pub(crate) struct StreamingStorage<S> {
     /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a disaster recovery,
     /// the log may lack entries that the state contains, so a follower that applied the log would reach another state.
     pub(crate) superseded: Option<LogIndex>,
+    pub(crate) reads: Arc<StorageReads>,
+}
+
+/// What the driver shares with the storage that the core owns.
+#[derive(Default)]
+pub(crate) struct StorageReads {
     /// The first fatal error. It stops the node, even if the core could do without that read.
-    pub(crate) failure: Arc<OnceLock<StopReason>>,
+    pub(crate) failure: OnceLock<StopReason>,
+    /// Set after the core was created, if the storage waits for a device.
+    pub(crate) fetcher: OnceLock<Arc<Fetcher>>,
 }
 
 impl<S> StreamingStorage<S> {
@@ -88,7 +97,7 @@ impl<S> StreamingStorage<S> {
             && error.is_fatal()
         {
             let cause = error.source().unwrap_or(error).to_string();
-            self.failure.get_or_init(|| StorageError::Other(cause.into()).into());
+            self.reads.failure.get_or_init(|| StorageError::Other(cause.into()).into());
         }
         result
     }
@@ -100,6 +109,17 @@ impl<S: Storage> Storage for StreamingStorage<S> {
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
+        if let Some(fetcher) = self.reads.fetcher.get() {
+            let entries =
+                fetcher.poll(first, last, max_bytes).ok_or(StorageError::LogTemporarilyUnavailable)?;
+            // The log may have changed since the read. If it has the last entry, it has all of them (§5.3).
+            if let Some(id) = entries.last_id()
+                && first >= self.first_index()?
+                && self.term(id.index).is_ok_and(|term| term == id.term)
+            {
+                return Ok(entries);
+            }
+        }
         self.checked(self.storage.entries(first, last, max_bytes))
     }
 

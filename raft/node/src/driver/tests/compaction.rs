@@ -6,7 +6,7 @@ use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
 /// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower still needs
 /// it.
 pub(super) fn short_log() -> Options {
-    Options { compact_after_bytes: 100, keep_entries: 2, catch_up_log_bytes: 0, ..options() }
+    Options { compact_after_bytes: 100, catch_up_log_bytes: 0, ..options() }
 }
 
 impl Cluster {
@@ -217,7 +217,7 @@ fn the_storage_retains_kept_entries_only_for_a_follower_that_catches_up() {
     let (mut receiving, _) = Cluster::with_a_snapshot_on_its_way(LIMIT);
     assert_eq!(receiving.retention_bytes(), LIMIT);
 
-    let options = Options { keep_entries: 1000, catch_up_log_bytes: LIMIT, ..short_log() };
+    let options = Options { catch_up_log_bytes: LIMIT, ..short_log() };
     let mut cluster = Cluster::new(3, &options);
     assert_eq!(cluster.retention_bytes(), 0);
     cluster.cut_off.insert(3);

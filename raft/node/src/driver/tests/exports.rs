@@ -78,6 +78,8 @@ fn export_membership_matches_its_last_entry_during_a_snapshot_install() {
     let mut change = cluster.change(1, &add_voter(4));
     cluster.tick(5);
     assert_eq!(text(change.try_take()), "voters=[n1 n2 n3 n4]");
+    // The entries so far may have made a snapshot due.
+    cluster.make_snapshot(1);
     cluster.propose_many(1);
     let last = cluster.make_snapshot(1).unwrap();
     let snapshot = Box::new(cluster.storages[0].snapshot().unwrap().unwrap());

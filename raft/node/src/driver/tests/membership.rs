@@ -136,7 +136,7 @@ fn a_change_that_another_leader_displaces_has_no_effect() {
 
 #[test]
 fn a_snapshot_and_a_restart_keep_the_membership() {
-    let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, keep_entries: 2, ..options() });
+    let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, ..options() });
     cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3)))).on_done(drop);
     cluster.settle();
     while cluster.node(1).context.counters.snapshots_made == 0 {

@@ -62,7 +62,7 @@ impl Slow {
 
 impl Schedule {
     fn new(seed: u64) -> Self {
-        let options = Options { compact_after_bytes: 300, keep_entries: 2, ..with_request_timeout(30) };
+        let options = Options { compact_after_bytes: 300, ..with_request_timeout(30) };
         let voters = [1, 2, 3].map(NodeId);
         let slow = |id| {
             let config = Config {

@@ -253,7 +253,8 @@ fn entries_dispatched_before_a_snapshot_are_applied_before_the_restore() {
 #[test]
 fn local_snapshot_is_discarded_if_a_newer_one_arrives_from_the_leader() {
     let mut node = Node::new();
-    node.driver.snapshots.compaction = Compaction::new(0, 1, LogIndex::ZERO);
+    node.driver.snapshots.compaction =
+        Compaction::new(&Options { compact_after_bytes: 0, ..options() }, 1, LogIndex::ZERO);
     node.deliver(2, append(2, EntryId::ZERO, &["x"], 1));
     node.handle_ready();
     node.write();

@@ -88,3 +88,20 @@ fn a_node_that_has_stopped_says_why() {
     status.stopped = Some(StopReason::Requested);
     assert_eq!(status.to_string(), "n1 stopped on request");
 }
+
+#[test]
+fn late_message_does_not_lower_the_commit_index_of_the_leader() {
+    let mut cluster = Cluster::new(3, &options());
+    let term = cluster.node(2).raw.hard_state().term;
+    let heartbeat =
+        Message::Heartbeat { commit: LogIndex::ZERO, leader_commit: LogIndex(90), echo: Vec::new().into() };
+    let append = Message::AppendRequest {
+        previous: EntryId::ZERO,
+        entries: crate::consensus::Entries::EMPTY,
+        commit: LogIndex(80),
+    };
+    for message in [heartbeat, append] {
+        cluster.node(2).receive(Envelope { from: NodeId(1), to: NodeId(2), term, message });
+        assert_eq!(cluster.node(2).status().leader_commit, LogIndex(90));
+    }
+}

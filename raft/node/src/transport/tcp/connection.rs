@@ -26,9 +26,9 @@ const HANDSHAKE_READ_BYTES: usize = 256;
 /// The size of one read after the handshake.
 pub const READ_BYTES: usize = 64 << 10;
 /// Data is encrypted in pieces of this size, so that a large frame is not in memory twice.
-pub(super) const PIECE_BYTES: usize = 256 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 /// A buffer of up to this size is kept for later frames.
-pub(super) const KEPT_BYTES: usize = 4 << 20;
+const KEPT_BYTES: usize = 4 << 20;
 
 /// The two directions of a connection, which different threads can use.
 ///

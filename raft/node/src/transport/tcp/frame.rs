@@ -21,7 +21,7 @@ pub enum Kind {
     /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
     Ping = 2,
     /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its sender is
-    /// alive while it receives a large frame or prepares an answer.
+    /// alive while it prepares an answer.
     Pong = 3,
     /// Starts the transfer of a snapshot. Contains its group, the size of its data, and its message without the data.
     SnapshotHead = 4,
@@ -44,6 +44,10 @@ pub enum Kind {
     Response = 12,
     /// A heartbeat for all groups that the two servers share.
     ServerHeartbeat = 13,
+    /// A part of the body of a large `Message`. Other frames may come between the parts.
+    Fragment = 14,
+    /// The last part.
+    LastFragment = 15,
 }
 
 impl Kind {
@@ -62,6 +66,8 @@ impl Kind {
             11 => Self::Request,
             12 => Self::Response,
             13 => Self::ServerHeartbeat,
+            14 => Self::Fragment,
+            15 => Self::LastFragment,
             _ => return None,
         })
     }

@@ -94,7 +94,7 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
         shared.duplicates.check(node, call.boot_id).inspect_err(|_| shared.incoming.close_of(node))?;
     }
     let purpose = Purpose::of(call.code).ok_or_else(wrong_protocol)?;
-    Ok(Caller { node, purpose, is_peer, idle: call.idle })
+    Ok(Caller { node, purpose, is_peer })
 }
 
 /// Checks a client that expects the cluster `theirs`, or any cluster if that is 0.

@@ -134,8 +134,6 @@ pub(super) struct Caller {
     pub(super) purpose: Purpose,
     /// Whether this node sends to the caller.
     pub(super) is_peer: bool,
-    /// After this time without an answer, it closes the connection.
-    pub(super) idle: Duration,
 }
 
 impl Hello {

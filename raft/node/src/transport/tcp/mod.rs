@@ -120,6 +120,7 @@ pub(crate) mod connection;
 mod deadline;
 mod dial;
 mod error;
+mod flow_control;
 #[doc(hidden)]
 pub mod frame;
 mod handshake;

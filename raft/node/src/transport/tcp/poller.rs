@@ -68,9 +68,6 @@ pub(super) struct Link {
     is_ready: bool,
     /// When it is closed, unless something arrives before.
     silent_at: Deadline,
-    /// When this side has to show that it is alive, and how often.
-    ping_at: Deadline,
-    ping_interval: Duration,
 }
 
 enum Direction {
@@ -78,11 +75,16 @@ enum Direction {
     Outgoing {
         peer: Arc<Peer>,
         since: Instant,
+        /// When this side has to show that it is alive, and how often.
+        ping_at: Deadline,
+        ping_interval: Duration,
         _open: OpenSocket<()>,
     },
     Incoming {
         caller: AcceptedCaller,
         writing: WriteHalf,
+        /// The fragments of a message that is not complete yet.
+        fragments: Vec<u8>,
         _open: OpenSocket<Caller>,
     },
 }
@@ -177,47 +179,40 @@ impl Link {
         }
         *peer.writer.lock() = Some(writer);
         peer.record_connected();
-        let direction = Direction::Outgoing { peer: Arc::clone(peer), since: Instant::now(), _open: open };
-        // Three pings within the `timeout` of either side.
-        Ok(Self::new(shared, reading, direction, Duration::ZERO, shared.options.timeout.min(limits.idle) / 3))
+        let direction = Direction::Outgoing {
+            peer: Arc::clone(peer),
+            since: Instant::now(),
+            ping_at: Deadline::after(Duration::ZERO),
+            // Three pings within the `timeout` of either side. A lying peer must not keep the thread busy.
+            ping_interval: (shared.options.timeout.min(limits.idle) / 3).max(Duration::from_millis(1)),
+            _open: open,
+        };
+        Ok(Self::new(shared, reading, direction))
     }
 
-    /// Returns the link on which this node receives from `caller`, whose hello has the time `idle`.
+    /// Returns the link on which this node receives from `caller`.
     pub(super) fn incoming(
         shared: &Shared,
         caller: AcceptedCaller,
         connection: Connection,
         open: OpenSocket<Caller>,
-        idle: Duration,
     ) -> io::Result<Self> {
-        let (Connection { reading, writing }, interval) =
-            (connection.nonblocking()?, shared.options.timeout.min(idle) / 2);
+        let Connection { reading, writing } = connection.nonblocking()?;
         Ok(Self::new(
             shared,
             reading,
-            Direction::Incoming { caller, writing, _open: open },
-            interval,
-            interval,
+            Direction::Incoming { caller, writing, fragments: Vec::new(), _open: open },
         ))
     }
 
-    fn new(
-        shared: &Shared,
-        reading: ReadHalf,
-        direction: Direction,
-        first_ping: Duration,
-        ping_interval: Duration,
-    ) -> Self {
-        let (silent_at, ping_at) = (Deadline::after(shared.options.timeout), Deadline::after(first_ping));
-        // A lying peer must not keep the thread busy with pings.
-        let ping_interval = ping_interval.max(Duration::from_millis(1));
-        Self { reading, direction, is_ready: true, silent_at, ping_at, ping_interval }
+    fn new(shared: &Shared, reading: ReadHalf, direction: Direction) -> Self {
+        Self { reading, direction, is_ready: true, silent_at: Deadline::after(shared.options.timeout) }
     }
 
     fn wake_at(&self, now: Deadline) -> Deadline {
         match self.direction {
             _ if self.is_ready => now,
-            Direction::Outgoing { .. } => self.silent_at.min(self.ping_at),
+            Direction::Outgoing { ping_at, .. } => self.silent_at.min(ping_at),
             Direction::Incoming { .. } => self.silent_at,
         }
     }
@@ -231,13 +226,13 @@ impl Link {
         if self.silent_at <= now {
             return Err(io::Error::new(ErrorKind::TimedOut, "nothing arrives").into());
         }
-        if let Direction::Outgoing { peer, since, .. } = &self.direction
+        if let Direction::Outgoing { peer, ping_at, ping_interval, .. } = &mut self.direction
             && (peer.needs_write.swap(false, Ordering::SeqCst) || is_due)
             && let Some(writer) = &mut *peer.writer.lock()
         {
-            if self.ping_at <= now {
-                self.ping_at = Deadline::after(self.ping_interval);
-                writer.put(Kind::Ping, &micros(*since).to_be_bytes());
+            if *ping_at <= now {
+                *ping_at = Deadline::after(*ping_interval);
+                writer.ping();
             }
             self.is_ready |= writer.write(peer)?;
         }
@@ -253,9 +248,7 @@ impl Link {
             let mut taken = 0;
             while let Some((kind, body, size)) = frame::first_of(&self.reading.data[taken..], max_bytes)? {
                 taken += size;
-                if self.direction.handle(shared, kind, body)? {
-                    self.ping_at = Deadline::after(self.ping_interval);
-                }
+                self.direction.handle(shared, kind, body)?;
             }
             self.reading.discard(taken);
             if reads == READS_PER_TURN || !self.reading.try_fill(buffer)? {
@@ -267,12 +260,7 @@ impl Link {
             self.silent_at = Deadline::after(shared.options.timeout);
         }
         if let Direction::Incoming { writing, .. } = &mut self.direction {
-            // On a slow link, pings wait behind a large message. The caller would close the connection, and such a message would
-            // never arrive. So it gets an empty pong if bytes arrive for a while without a ping among them.
-            if writing.try_flush()? && reads > 0 && self.ping_at.has_passed() {
-                self.ping_at = Deadline::after(self.ping_interval);
-                pong(writing, &[])?;
-            }
+            writing.try_flush()?;
         }
         Ok(reads == READS_PER_TURN)
     }
@@ -280,7 +268,7 @@ impl Link {
     /// Closes the connection, and has the peer called again.
     fn end(self, shared: &Arc<Shared>, error: &ReceiveError) {
         match self.direction {
-            Direction::Outgoing { peer, since, _open: open } => {
+            Direction::Outgoing { peer, since, _open: open, .. } => {
                 drop((open, peer.writer.lock().take()));
                 peer.counters.is_connected.store(false, Ordering::Relaxed);
                 if !peer.is_closed() {
@@ -309,29 +297,28 @@ impl Link {
 }
 
 impl Direction {
-    /// Handles a frame. Returns whether it was a ping.
-    fn handle(&mut self, shared: &Arc<Shared>, kind: Kind, mut body: &[u8]) -> Result<bool, ReceiveError> {
-        let (caller, writing) = match self {
-            Self::Incoming { caller, writing, .. } => (caller, writing),
-            Self::Outgoing { peer, since, .. } if kind == Kind::Pong => {
-                // An empty one says that the peer is receiving a large frame, behind which the pings have to wait.
-                if let Ok(asked) = body.try_get_u64() {
-                    peer.counters
-                        .round_trip
-                        .store(micros(*since).saturating_sub(asked).max(1), Ordering::Relaxed);
+    fn handle(&mut self, shared: &Arc<Shared>, kind: Kind, mut body: &[u8]) -> Result<(), ReceiveError> {
+        let (caller, writing, fragments) = match self {
+            Self::Incoming { caller, writing, fragments, .. } => (caller, writing, fragments),
+            Self::Outgoing { peer, .. } if kind == Kind::Pong => {
+                let position = body.try_get_u64().map_err(|_| FrameError::Misplaced(kind))?;
+                if let Some(writer) = &mut *peer.writer.lock() {
+                    writer.on_pong(peer, position);
                 }
-                return Ok(false);
+                return Ok(());
             }
             Self::Outgoing { .. } => return Err(FrameError::Misplaced(kind).into()),
         };
         caller.count_bytes(shared, body.len());
-        if kind == Kind::Message
-            && let Ok(group) = body.try_get_u32().map(GroupId)
+        if kind == Kind::Message {
+            deliver(shared, caller, body.into())?;
+        } else if matches!(kind, Kind::Fragment | Kind::LastFragment)
+            && fragments.len() + body.len() <= shared.options.max_message_bytes
         {
-            // Each message has its own allocation. So a small entry that stays in memory does not keep a large buffer alive.
-            let envelope = caller.checked(shared, group, wire::decode(Bytes::copy_from_slice(body))?)?;
-            caller.peer(shared).inspect(|peer| add(&peer.counters.messages_received, 1));
-            shared.deliver(group, envelope);
+            fragments.extend_from_slice(body);
+            if kind == Kind::LastFragment {
+                deliver(shared, caller, std::mem::take(fragments).into())?;
+            }
         } else if kind == Kind::Ping && body.len() <= PONG_BYTES {
             pong(writing, body)?;
         } else if kind == Kind::ServerHeartbeat {
@@ -342,7 +329,7 @@ impl Direction {
         } else {
             return Err(FrameError::Misplaced(kind).into());
         }
-        Ok(kind == Kind::Ping)
+        Ok(())
     }
 }
 
@@ -354,7 +341,13 @@ fn pong(writing: &mut WriteHalf, body: &[u8]) -> io::Result<()> {
     writing.try_flush().map(drop)
 }
 
-/// Returns the age of a link in microseconds, as it is sent in a ping.
-fn micros(since: Instant) -> u64 {
-    u64::try_from(since.elapsed().as_micros()).unwrap_or(u64::MAX)
+/// Passes a message to its node. It has an allocation of its own size, so that a small entry that stays in
+/// memory does not keep a large buffer alive.
+fn deliver(shared: &Shared, caller: &AcceptedCaller, body: Box<[u8]>) -> Result<(), ReceiveError> {
+    let mut body = Bytes::from(body);
+    let group = GroupId(body.try_get_u32().map_err(|_| FrameError::Misplaced(Kind::Message))?);
+    let envelope = caller.checked(shared, group, wire::decode(body)?)?;
+    caller.peer(shared).inspect(|peer| add(&peer.counters.messages_received, 1));
+    shared.deliver(group, envelope);
+    Ok(())
 }

@@ -13,28 +13,32 @@ use crate::{
     random::Random,
 };
 
-/// The numbers by which all limits in bytes are divided, each with the MiB that clients send. The real limits
-/// need much data, and so much time.
-const SCALES: [(usize, u64); 8] =
-    [(1, 200), (8, 80), (64, 50), (64, 50), (256, 30), (256, 30), (256, 30), (256, 30)];
-
 /// What a command needs beside its data, in bytes.
 const COMMAND_OVERHEAD: usize = 200;
 
 pub(super) fn draw(seed: u64, voters: u64) -> Plan {
     let random = &mut Random::new(seed, "heavy");
-    let (scale, mebibytes) = SCALES[random.index(SCALES.len())];
+    // The number by which all limits in bytes are divided, and how much clients send. The real limits need
+    // much data, and so much time.
+    let (scale, mebibytes) = match random.below(16) {
+        0 => (1, 160),
+        1 => (8, 40),
+        2..8 => (256, 16),
+        _ => (1024, 4),
+    };
     let nodes = scaled_defaults(scale);
-    let command_bytes = (nodes.max_entry_bytes >> random.below(4)).max(32 << 10) - COMMAND_OVERHEAD;
+    let shift = if scale <= 8 { random.below(4) } else { 0 };
+    let command_bytes = (nodes.max_entry_bytes >> shift) - COMMAND_OVERHEAD;
     let requests = (mebibytes << 20) / command_bytes as u64;
     let bandwidth = [10, 10, 100, 1_000][random.index(4)] * 1_000_000 / 8;
     let delay = Duration::from_micros([200, 5_000, 50_000][random.index(3)]);
     let fault_phase = Duration::from_secs(30 + (mebibytes << 20) / bandwidth);
     let interval = Duration::from_millis(fault_phase.as_secs() * 1_000 / requests);
-    let (slow_part, slow_time) = match random.below(4) {
+    let (slow_part, slow_time) = match random.below(5) {
         0 => (SlowPart::Read, random.duration(Duration::from_millis(20), Duration::from_millis(200))),
         1 => (SlowPart::Sync, random.duration(Duration::from_millis(10), Duration::from_millis(100))),
         2 => (SlowPart::Apply, random.duration(interval, 6 * interval).min(Duration::from_secs(2))),
+        3 => (SlowPart::Stall, random.duration(Duration::from_secs(10), Duration::from_secs(30))),
         _ => (SlowPart::Restore, around(random, Duration::from_secs(2))),
     };
     let on_disk = random.per_mille(250);
@@ -96,7 +100,7 @@ fn scaled_defaults(scale: usize) -> NodeSettings {
 
 /// Draws restarts, one after the other: a few long ones, or many short ones.
 fn draw_restarts(fault_phase: Duration, random: &mut Random) -> Vec<Planned> {
-    let longest = fault_phase / [1, 3, 10, 100][random.index(4)];
+    let longest = fault_phase / [1, 1, 3, 3, 10, 60][random.index(6)];
     let is_always_first = random.per_mille(400);
     let mut restarts = Vec::new();
     let mut at = random.duration(Duration::ZERO, longest);

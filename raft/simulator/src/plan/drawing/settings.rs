@@ -21,7 +21,6 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
     let usual = NodeSettings {
         lease_reads: Random::new(seed, "leases").per_mille(150),
         compact_after_bytes: [2_000, 10_000, defaults.compact_after_bytes][random.index(3)],
-        keep_entries: [0, 10, defaults.keep_entries][random.index(3)],
         ..defaults
     };
     if Random::new(seed, "settings").per_mille(UNCHANGED) {
@@ -68,19 +67,13 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         election_ticks,
         lease_reads: usual.lease_reads,
         compact_after_bytes: usual.compact_after_bytes,
-        keep_entries: usual.keep_entries,
     }
 }
 
 /// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp). The leader makes
 /// snapshots meanwhile, and has to read the entries for it from the disk.
 pub(crate) fn for_catching_up() -> NodeSettings {
-    NodeSettings {
-        compact_after_bytes: 2_000,
-        keep_entries: 0,
-        max_log_bytes_in_memory: 1_000,
-        ..NodeSettings::default()
-    }
+    NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }
 
 fn either<T: Clone>(seed: u64, name: &str, usual: T, others: &[T]) -> T {

@@ -23,7 +23,7 @@ const LAG_MAX: Duration = Duration::from_secs(15);
 const FAILOVER: Duration = Duration::from_secs(3);
 
 /// The memory of a server without data, and the buffers that no setting changes.
-const PROGRAM_BYTES: u64 = 8 << 20;
+const PROGRAM_BYTES: u64 = 6 << 20;
 
 /// The groups that a ready server must have applied.
 const GROUPS: [GroupId; 2] = [GroupId::MAIN, GroupId::METADATA];
@@ -135,7 +135,7 @@ impl Bounds {
         let nodes = &plan.nodes;
         let state = self.state_bytes();
         let compact_after = nodes.compact_after_bytes as u64 * (7 + self.groups()) / 8;
-        let entries = 3 * (state + compact_after) + self.groups() * nodes.catch_up_log_bytes;
+        let entries = 3 * state + 4 * compact_after + self.groups() * nodes.catch_up_log_bytes;
         let log = if plan.groups.is_empty() { entries } else { 5 * entries };
         let snapshot_time = match load.slow_part {
             SlowPart::Restore => load.slow_time + Duration::from_secs(1),

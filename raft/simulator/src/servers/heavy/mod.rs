@@ -102,6 +102,16 @@ impl Cluster {
         match load.slow_part {
             SlowPart::Read => slow.set_read_time(load.slow_time),
             SlowPart::Sync => slow.set_sync_time(load.slow_time / 2, load.slow_time),
+            SlowPart::Stall => {
+                let context = context.clone();
+                let host = slow.host();
+                os::spawn("stall", move || {
+                    for time in [load.slow_time, Duration::from_millis(5)] {
+                        os::sleep(Duration::from_secs(5));
+                        context.lock().apply_times.insert(host, time);
+                    }
+                });
+            }
             SlowPart::Apply => _ = context.lock().apply_times.insert(slow.host(), load.slow_time),
             SlowPart::Restore => _ = context.lock().restore_times.insert(slow.host(), load.slow_time),
         }
@@ -227,8 +237,8 @@ impl Cluster {
         }
         let stopped = server.stop();
         self.hosts.lock()[at].has_stopped = true;
-        // A stop does not wait for ever until the state is decoded.
-        if self.load.slow_part == SlowPart::Restore { Ok(()) } else { Ok(stopped?) }
+        // A stop does not wait for ever until the state returns.
+        if matches!(self.load.slow_part, SlowPart::Restore | SlowPart::Stall) { Ok(()) } else { Ok(stopped?) }
     }
 
     fn start_clients(&self, end: Duration) -> Vec<Task<()>> {

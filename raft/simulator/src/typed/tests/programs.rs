@@ -210,7 +210,7 @@ impl TypedWorkload for Storing {
 #[test]
 fn on_disk_state_survives_restart_and_disk_loss_and_a_planted_bug_is_found() {
     let mut plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 3).to_plan();
-    (plan.nodes.compact_after_bytes, plan.nodes.keep_entries) = (500, 0);
+    plan.nodes.compact_after_bytes = 500;
     let (target, down) = (Target::Follower, Duration::from_millis(100));
     let simulate = |action, forgets_sum| {
         let plan = Plan { actions: vec![Planned::new(Duration::from_secs(2), action)], ..plan.clone() };

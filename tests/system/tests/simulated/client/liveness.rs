@@ -130,6 +130,7 @@ fn slow_reads_and_commands_run_once_and_succeed() {
         let main = client::<Costly>(&addresses);
         // All groups have a leader after this.
         sleep(SECOND);
+        let begin = Instant::now();
         let requests = [
             main.query_async(SLOW),
             local.query_async(SLOW),
@@ -138,7 +139,13 @@ fn slow_reads_and_commands_run_once_and_succeed() {
             watch.watch_async(SLOW, &Receipt::default()),
             command.call_async(SLOW),
         ];
-        let threads = requests.map(|mut it| spawn(move || takes_ms(4_000..4_100, || it.wait(TIMEOUT))));
+        let threads = requests.map(|mut it| {
+            spawn(move || {
+                let reply = it.wait(TIMEOUT);
+                assert_between(begin.elapsed(), 4 * SECOND, 4_100 * MILLISECOND);
+                reply
+            })
+        });
         assert_eq!(threads.map(|join| join().unwrap().commands), [0, 0, 0, 0, 0, 1]);
         sleep(SECOND);
         assert_eq!(state.runs(), 6);

@@ -119,8 +119,8 @@ impl Replicated for NewBank {
 
 /// Starts a server that takes a snapshot after every few commands.
 fn start_bank(directory: &str) -> Server<Bank> {
-    let builder = server_in(Path::new(directory), ADDRESS)
-        .configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (500, 0));
+    let builder =
+        server_in(Path::new(directory), ADDRESS).configure(|config| config.node.compact_after_bytes = 500);
     builder.start(Bank { owners: vec!["Ann".into()], ..Bank::default() }).unwrap()
 }
 

@@ -122,7 +122,7 @@ fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
     simulate_with_panics(|| {
         let start_group = |server: &Server<List>| {
             let group = server.group("rows").configure(|config| {
-                (config.node.compact_after_bytes, config.node.keep_entries) = (1, 0);
+                config.node.compact_after_bytes = 1;
                 config.raft.max_log_bytes_in_memory = 0;
             });
             group.start(OnDisk::new(Table::<false>::open)).unwrap()

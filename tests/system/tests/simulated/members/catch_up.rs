@@ -16,7 +16,8 @@ fn joiner_that_dies_during_the_transfer_beside_a_dead_member_is_harmless() {
         let servers = cluster_on_machines::<Words>(|builder| {
             builder.configure(|config| {
                 config.node.compact_after_bytes = 100_000;
-                config.node.keep_entries = 0;
+                config.node.catch_up_log_bytes = 0;
+                config.raft.max_log_bytes_in_memory = 0;
             })
         });
         servers[0].run(|server| server.call(add(&"x".repeat(2_000_000)))).unwrap();
@@ -28,6 +29,10 @@ fn joiner_that_dies_during_the_transfer_beside_a_dead_member_is_harmless() {
         }
         let joiner = start_on_machine::<Words>(&new, |builder| builder.join(ON_MACHINES[0]));
         sleep(10 * SECOND);
+        let is_sending = |server: &Server<Words>| {
+            server.status().unwrap().core.progress.iter().any(|(_, progress)| progress.snapshot.is_some())
+        };
+        assert!(servers[..2].iter().any(|server| server.run(is_sending)), "a snapshot is on its way");
         joiner.join().unwrap().unwrap().process.kill();
         assert!(!servers[0].run(|server| has_vote(server, 4)));
         for dead in ["n4", "n3"] {

@@ -97,8 +97,7 @@ fn e17_follower_that_hangs_delays_no_change_of_membership() {
 #[test]
 fn j24_new_voter_catches_up_by_snapshot_alone() {
     simulate(|| {
-        let options =
-            Options { compact_after_bytes: 1, keep_entries: 0, catch_up_log_bytes: 0, ..Options::default() };
+        let options = Options { compact_after_bytes: 1, catch_up_log_bytes: 0, ..Options::default() };
         let mut nodes = Nodes::start_with(1, |nodes| nodes.options = options);
         members(nodes.handle(N1).add_learner(N2, TIMEOUT));
         wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_made > 0);

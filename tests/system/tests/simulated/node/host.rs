@@ -99,12 +99,7 @@ fn start_alone(
     compact_after_bytes: usize,
 ) -> Node<Journal> {
     // With a timeout, commands wait for the election.
-    let options = Options {
-        request_timeout: Some(TIMEOUT),
-        keep_entries: 0,
-        compact_after_bytes,
-        ..Options::default()
-    };
+    let options = Options { request_timeout: Some(TIMEOUT), compact_after_bytes, ..Options::default() };
     let (config, transport) = (Config::new(N1, 1), MemNetwork::new().transport(N1));
     let node = host.start(config, options, Journal::default(), storage, transport, log::to_trace()).unwrap();
     node.handle().campaign();

@@ -9,6 +9,7 @@ mod pipeline;
 mod proposals;
 mod queries;
 mod shutdown;
+mod slow_parts;
 mod snapshots;
 mod storage_errors;
 mod tickets;

@@ -82,8 +82,8 @@ fn leader_hands_over_when_its_state_machine_hangs() {
         let nodes = Nodes::start_with(3, |nodes| nodes.host = Some(quorate::node::Host::new(1).unwrap()));
         nodes.journal(N1).gate.close();
         let _ticket = nodes.handle(N1).propose("x");
-        keeps_leading_for(&nodes, 60 * ELECTION_TIMEOUT - TICK);
-        sleep(3 * TICK);
+        keeps_leading_for(&nodes, 5 * ELECTION_TIMEOUT);
+        sleep(4 * TICK);
         assert!([N2, N3].iter().any(|id| nodes.status(*id).core.role == StateRole::Leader));
         nodes.journal(N1).gate.open();
     });

@@ -11,7 +11,7 @@ use quorate::{
 use super::*;
 
 fn short_log(nodes: &mut Nodes) {
-    (nodes.options.compact_after_bytes, nodes.options.keep_entries) = (400, 3);
+    nodes.options.compact_after_bytes = 400;
 }
 
 /// Applies commands until node 1 has made three snapshots. Returns their number.

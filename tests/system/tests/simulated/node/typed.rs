@@ -90,12 +90,7 @@ fn query_that_panics_does_not_stop_the_node() {
 fn state_survives_snapshots_and_restarts() {
     simulate(|| {
         let mut nodes = Nodes::new(3);
-        nodes.options = Options {
-            compact_after_bytes: 500,
-            keep_entries: 5,
-            catch_up_log_bytes: 0,
-            ..Options::default()
-        };
+        nodes.options = Options { compact_after_bytes: 500, catch_up_log_bytes: 0, ..Options::default() };
         let [one, two, three] = launch_all(&nodes);
         let mut expected = Words::default();
         let mut fill = |count| {

@@ -84,7 +84,7 @@ impl OnDiskStateMachine for Book {
 fn builder(address: &str) -> ServerBuilder<OnDisk<Book>> {
     server(address).configure(|config| {
         config.raft.max_log_bytes_in_memory = 1;
-        (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 0);
+        config.node.compact_after_bytes = 2_000;
     })
 }
 

@@ -48,8 +48,7 @@ impl<Points: Replicated + Debug> Program for Server<Points> {
 
 /// Returns the builder of a server that also learns from snapshots in which version the state is.
 fn builder<Points: Replicated>(address: &str) -> ServerBuilder<Points> {
-    server(address)
-        .configure(|config| (config.node.compact_after_bytes, config.node.keep_entries) = (2_000, 10))
+    server(address).configure(|config| config.node.compact_after_bytes = 2_000)
 }
 
 fn start_version_1(addresses: &[String; 3]) -> [Server<version_1::Points>; 3] {

@@ -67,7 +67,7 @@ fn reset() {
     os().reset_connections(Process::current().machine().host(), host(N2));
 }
 
-/// Limits the bandwidth of each connection between machines.
+/// Limits the bandwidth of each link between machines.
 fn throttle(bytes_per_second: u64) {
     os().set_default_link(Link { bytes_per_second, ..Link::default() });
 }

@@ -13,9 +13,13 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
         throttle(100_000_000 / 8);
         let (one, two) = apart(defaults(), defaults());
         let (sender, receiver) = (one.replica(GroupId(2), 1), two.replica(GroupId(2), 2));
-        let heartbeat = Message::Heartbeat { commit: LogIndex(0), echo: Vec::new().into() };
+        let heartbeat = Message::Heartbeat {
+            commit: LogIndex(0),
+            leader_commit: LogIndex::ZERO,
+            echo: Vec::new().into(),
+        };
         let vote = Message::PreVoteRequest { last: EntryId::ZERO, priority: 0, committed: None };
-        // One append needs 84 ms, and the buffer of the socket 21 ms.
+        // One append needs 84 ms.
         takes(16 * 83 * MILLISECOND..16 * 86 * MILLISECOND, || {
             one.send_all(vec![append(1, 2, 1, 1 << 20); 16]);
             for message in [heartbeat, vote] {
@@ -28,7 +32,7 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
     });
 }
 
-/// The pings wait behind the message, which takes longer than the sender's timeout.
+/// The message takes longer than the sender's timeout.
 #[test]
 fn large_message_crosses_a_slow_link_whatever_the_timeouts_are() {
     for (timeouts, buffer_bytes) in [([3, 3], 32 << 10), ([3, 3], 256 << 10), ([1, 10], 16 << 10)] {
@@ -41,6 +45,65 @@ fn large_message_crosses_a_slow_link_whatever_the_timeouts_are() {
             assert_eq!(one.peer(2).connections, 1);
         });
     }
+}
+
+#[test]
+fn large_commands_cause_no_election_on_slow_links_with_large_buffers() {
+    for (megabits, latency) in [(100, MILLISECOND), (10, 50 * MILLISECOND)] {
+        simulate(|| {
+            let bytes_per_second = megabits * 1_000_000 / 8;
+            os().set_default_link(Link {
+                bytes_per_second,
+                buffer_bytes: 4 << 20,
+                min_latency: latency,
+                max_latency: latency,
+            });
+            let (nodes, leader) = over_tcp(&defaults(), |_| {});
+            let elections = || nodes.ids().map(|id| nodes.status(id).core.elections.pre_votes).sum::<u64>();
+            let before = elections();
+            drop(nodes.handle(leader).propose_all(vec!["x".repeat(7_000_000); 2]));
+            sleep(13 * SECOND);
+            assert_eq!((nodes.apply(leader, "x"), elections()), (3, before));
+        });
+    }
+}
+
+#[test]
+fn snapshot_above_the_limit_is_offered_ever_less_often_and_a_condition_says_why() {
+    simulate(|| {
+        let tcp = TcpOptions { max_snapshot_bytes: 1_000, ..with_backoff(TICK) };
+        let (nodes, leader) = over_tcp(&tcp, |nodes| {
+            nodes.options.compact_after_bytes = 400;
+            nodes.options.catch_up_log_bytes = 0;
+        });
+        let follower = NodeId(leader.0 % 3 + 1);
+        set_cut_off(follower, true);
+        nodes.apply(leader, &"x".repeat(2_000));
+        sleep(SECOND);
+        set_cut_off(follower, false);
+        sleep(10 * SECOND);
+        let attempts: u32 =
+            nodes.status(leader).core.progress.iter().map(|(_, it)| it.snapshot_attempts).sum();
+        assert!((5..10).contains(&attempts), "{attempts}");
+        assert_contains(
+            &format!("{:?}", nodes.status(leader).conditions()),
+            "a snapshot of 2001 bytes does not reach",
+        );
+    });
+}
+
+/// This is a limit that the guide lists.
+#[test]
+fn entries_of_all_groups_cross_a_link_in_their_order() {
+    simulate(|| {
+        throttle(10_000_000 / 8);
+        let (one, two) = apart(defaults(), defaults());
+        let sender = one.replica(GroupId(2), 1);
+        let receiver = two.replica(GroupId(2), 2);
+        one.send(append(1, 2, 1, 1_250_000));
+        sender.send(append(1, 2, 1, 1));
+        takes(SECOND..SECOND + TICK, || receiver.receive(1));
+    });
 }
 
 /// The approximate size of the snapshot that the follower needs. It takes four seconds to cross the link.
@@ -56,7 +119,7 @@ struct Behind {
 impl Behind {
     fn start() -> Self {
         let (nodes, first) = over_tcp(&defaults(), |Nodes { options, config, .. }| {
-            (options.compact_after_bytes, options.keep_entries) = (32 << 10, 1);
+            options.compact_after_bytes = 32 << 10;
             options.overrides.snapshot_expansion_factor = 0;
             // The leader gives up a snapshot of which it hears nothing for half a second.
             config.overrides.snapshot_ticks = Some(10);

@@ -138,9 +138,13 @@ fn stalled_snapshot_times_out_and_messages_flow_meanwhile() {
         throttle(1_000);
         one.send(snapshot(1, 2, 1, pattern(SIZE)));
         takes(3 * SECOND..3400 * MILLISECOND, || {
+            // The piece stays in the queue of the slow link.
+            sleep(500 * MILLISECOND);
+            throttle(1_000_000);
             while one.record(|record| record.snapshots.is_empty()) {
                 one.send(notice(1, 2, 1));
                 assert_eq!(takes(Duration::ZERO..2 * TICK, || two.receive(1)), [notice(1, 2, 1)]);
+                sleep(TICK);
             }
         });
         assert!(!one.snapshot_report());

@@ -93,7 +93,7 @@ fn serve(
     }
     debug!(shared.logger, "{node} has connected to this node -> receive its messages"; "peer" => %node, "purpose" => ?caller.purpose);
     if caller.purpose == Purpose::Messages {
-        shared.poller.add(Link::incoming(shared, accepted, connection, entered, caller.idle)?);
+        shared.poller.add(Link::incoming(shared, accepted, connection, entered)?);
     } else if let Err(error) = snapshots::receive(shared, &accepted, connection) {
         accepted.record_end(shared, caller.purpose, &error);
     }

@@ -6,7 +6,6 @@
 //! how much of it has already arrived.
 
 use std::{
-    collections::VecDeque,
     io,
     sync::{
         Arc,
@@ -31,11 +30,12 @@ use crate::{
         connect_error::ConnectError,
         connection::{Connection, WriteHalf},
         deadline::Deadline,
+        flow_control::FlowControl,
         frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
         hello::Purpose,
         outbound::dial,
         peer::{Peer, queue::GroupMessage, writer::TooLarge},
-        snapshot::{flow_control::FlowControl, prefix::Prefix, source::Source},
+        snapshot::{prefix::Prefix, source::Source},
         state::Shared,
         statistics::{Dropped, add},
     },
@@ -46,6 +46,8 @@ use crate::{
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the offset that precedes the data of each piece.
 const POSITION_BYTES: usize = 8;
+/// See [`FlowControl::new`].
+const MIN_WINDOW: u64 = 16 << 10;
 /// The size of one read, when the sender skips the data that the receiver already has.
 const SKIP_BYTES: usize = 256 << 10;
 
@@ -249,23 +251,18 @@ impl Stream<'_> {
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`FlowControl`].
     fn data(&mut self, source: &mut Source, backoff: &mut Backoff) -> Result<(), SendError> {
-        let (mut flow_control, mut arrived) = (FlowControl::new(), source.position());
-        // The end of each unacknowledged piece, and when it was sent.
-        let mut unanswered: VecDeque<(u64, Instant)> = VecDeque::new();
-        while arrived < source.size() {
+        let mut flow_control = FlowControl::new(MIN_WINDOW, source.position());
+        while flow_control.arrived < source.size() {
             if self.peer.snapshot.is_superseded() {
                 return Err(SendError::Superseded);
             }
-            if source.left() > 0 && source.position() - arrived < flow_control.window() {
+            if source.left() > 0 && flow_control.has_room() {
                 self.chunk(source, flow_control.piece())?;
-                unanswered.push_back((source.position(), Instant::now()));
+                flow_control.on_sent(source.position(), Instant::now());
                 continue;
             }
             let held = self.receive(source.size())?;
-            while let Some((end, sent)) = unanswered.front().copied().filter(|(end, _)| *end <= held.bytes) {
-                unanswered.pop_front();
-                flow_control.on_answer(end - arrived, sent.elapsed());
-                arrived = end;
+            if flow_control.on_answer(held.bytes, Instant::now()).is_some() {
                 backoff.reset();
             }
             self.report_progress();

@@ -187,7 +187,7 @@ impl Peer {
     /// Removes the waiting messages, because there is no connection, and returns them.
     pub(super) fn drop_waiting(&self) -> Vec<Queued> {
         let mut queue = mem::take(&mut *self.queue.lock());
-        let dropped: Vec<_> = iter::from_fn(|| queue.pop()).collect();
+        let dropped: Vec<_> = iter::from_fn(|| queue.pop(true)).collect();
         self.drop_messages(Dropped::Disconnected, dropped.len());
         dropped
     }

@@ -58,9 +58,14 @@ impl Queue {
         dropped
     }
 
-    /// Removes the message that is to be sent next.
-    pub(crate) fn pop(&mut self) -> Option<Queued> {
-        self.control.remove(0).or_else(|| self.entries.remove(0))
+    /// Removes the message that is to be sent next. Messages with entries stay, unless there is room for
+    /// them.
+    pub(crate) fn pop(&mut self, has_room: bool) -> Option<Queued> {
+        if self.control.waiting.is_empty() && has_room {
+            self.entries.remove(0)
+        } else {
+            self.control.remove(0)
+        }
     }
 
     /// Returns the number of waiting messages, and their size in bytes.
@@ -97,7 +102,7 @@ fn weight(message: &Message) -> usize {
             8 * sequences.len()
         }
         Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),
-        Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo } => echo.len(),
+        Message::Heartbeat { echo, .. } | Message::HeartbeatResponse { echo, .. } => echo.len(),
         // Snapshots do not use this queue.
         Message::SnapshotRequest { .. } => 0,
         Message::PreVoteRequest { .. }

@@ -1,6 +1,5 @@
-//! The parts of a snapshot transfer that need no connection: its source, its destination, and its flow control.
+//! The parts of a snapshot transfer that need no connection: its source and its destination.
 
-pub(crate) mod flow_control;
 pub(crate) mod partial;
 pub(crate) mod prefix;
 pub(crate) mod source;

@@ -1,0 +1,146 @@
+//! Flow control for entries and snapshots: limits how much unacknowledged data is on its way.
+//!
+//! The window should be as large as the link allows without building up a queue. If data filled the buffers
+//! of the socket and of the network, heartbeats could be delayed for longer than the election timeout. So the
+//! window grows while pieces are acknowledged almost as quickly as the quickest one, and shrinks when
+//! acknowledgements take longer (as in LEDBAT, RFC 6817).
+
+use std::{collections::VecDeque, time::Duration};
+
+use crate::env::Instant;
+
+const MAX_WINDOW: u64 = 8 << 20;
+/// The maximum size of a piece.
+const MAX_PIECE: u64 = 256 << 10;
+/// The maximum time that a piece may spend in queues on its way.
+const MAX_WAIT: Duration = Duration::from_millis(100);
+/// After this time without data, the link may have become slower, so the window begins small again.
+const IDLE_TIME: Duration = Duration::from_secs(1);
+
+/// The window of one connection. Positions count the bytes from its beginning.
+pub(crate) struct FlowControl {
+    min_window: u64,
+    window: u64,
+    /// The time of the quickest acknowledgement.
+    quickest: Duration,
+    /// The end of the last piece that was sent, and that of the last one that was acknowledged.
+    pub(crate) sent: u64,
+    pub(crate) arrived: u64,
+    unanswered: VecDeque<Piece>,
+    /// When a piece was last acknowledged that had more than a few heartbeats.
+    used_at: Instant,
+}
+
+struct Piece {
+    end: u64,
+    sent_at: Instant,
+    /// Whether half of the window was used. Otherwise, a quick answer does not show that the link has room.
+    fills_window: bool,
+}
+
+impl FlowControl {
+    /// If a link cannot carry a quarter of `min_window` within `TcpOptions::timeout`, it counts as broken.
+    pub(crate) fn new(min_window: u64, position: u64) -> Self {
+        Self {
+            min_window,
+            window: min_window,
+            quickest: Duration::MAX,
+            sent: position,
+            arrived: position,
+            unanswered: VecDeque::new(),
+            used_at: Instant::now(),
+        }
+    }
+
+    /// Returns whether another piece may be sent.
+    pub(crate) const fn has_room(&self) -> bool {
+        self.sent - self.arrived < self.window
+    }
+
+    /// Returns the size of the next piece. It is a quarter of the window, so that acknowledgements keep
+    /// arriving.
+    pub(crate) fn piece(&self) -> u64 {
+        (self.window / 4).min(MAX_PIECE)
+    }
+
+    /// Records that a piece up to `end` was sent.
+    pub(crate) fn on_sent(&mut self, end: u64, now: Instant) {
+        self.sent = end;
+        let fills_window = end - self.arrived > self.window / 2;
+        self.unanswered.push_back(Piece { end, sent_at: now, fills_window });
+    }
+
+    /// Records that everything up to `position` has arrived. Returns the round-trip time, if that is news.
+    pub(crate) fn on_answer(&mut self, position: u64, now: Instant) -> Option<Duration> {
+        let mut round_trip = None;
+        let count = self.unanswered.partition_point(|piece| piece.end <= position);
+        for piece in self.unanswered.drain(..count) {
+            let bytes = piece.end - std::mem::replace(&mut self.arrived, piece.end);
+            let time = *round_trip.insert(now - piece.sent_at);
+            self.quickest = self.quickest.min(time);
+            let wait = time - self.quickest;
+            if wait > MAX_WAIT {
+                self.window = self.window.saturating_sub(bytes / 4).max(self.min_window);
+            } else if wait < MAX_WAIT / 2 && piece.fills_window {
+                // This doubles the window in each round trip.
+                self.window = MAX_WINDOW.min(self.window + bytes);
+            }
+            if bytes >= self.min_window / 4 {
+                self.used_at = now;
+            } else if now - self.used_at > IDLE_TIME {
+                self.window = self.min_window;
+                self.quickest = time;
+            }
+        }
+        round_trip
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIN_WINDOW: u64 = 16 << 10;
+
+    /// Sends over a link with this bandwidth and the round-trip time `delay`, with at most `max_pieces` at a
+    /// time.
+    fn send(bytes_per_second: u64, delay: Duration, max_pieces: usize) -> (FlowControl, Instant) {
+        let mut flow = FlowControl::new(MIN_WINDOW, 0);
+        let mut now = Instant::now();
+        let mut free_at = now;
+        let mut answers = VecDeque::new();
+        for _ in 0..2000 {
+            while flow.has_room() && answers.len() < max_pieces {
+                free_at =
+                    free_at.max(now) + Duration::from_micros(flow.piece() * 1_000_000 / bytes_per_second);
+                flow.on_sent(flow.sent + flow.piece(), now);
+                answers.push_back((flow.sent, free_at + delay));
+            }
+            let (position, at) = answers.pop_front().unwrap();
+            now = at;
+            flow.on_answer(position, now);
+        }
+        flow.on_answer(flow.sent, now);
+        (flow, now)
+    }
+
+    #[test]
+    fn window_grows_with_the_bandwidth_delay_product() {
+        let window_on =
+            |bandwidth, millis| send(bandwidth, Duration::from_millis(millis), usize::MAX).0.window;
+        let window = window_on(1_000_000, 1);
+        assert!((40_000..180_000).contains(&window), "{window} bytes take about a tenth of a second");
+        assert_eq!(window_on(1_000_000_000, 1), MAX_WINDOW);
+        assert_eq!(window_on(1_000_000_000, 300), MAX_WINDOW);
+        assert!(window_on(10_000, 1) < 2 * MIN_WINDOW);
+    }
+
+    #[test]
+    fn window_is_large_only_while_it_is_used() {
+        assert_eq!(send(1_000_000_000, MAX_WAIT, 1).0.window, MIN_WINDOW);
+        let (mut flow, now) = send(1_000_000_000, MAX_WAIT, usize::MAX);
+        flow.on_sent(flow.sent + 100, now + IDLE_TIME);
+        flow.on_answer(flow.sent, now + IDLE_TIME + MAX_WAIT);
+        assert_eq!(flow.window, MIN_WINDOW);
+    }
+}

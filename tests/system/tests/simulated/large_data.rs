@@ -1,0 +1,112 @@
+//! Servers with large commands or states, on slow links.
+
+use quorate::Server;
+use quorate_simulator::os::Link;
+
+use crate::support::*;
+
+fn throttle_servers(bytes_per_second: u64) {
+    for from in 1..=3 {
+        for to in 1..=3 {
+            let link = Link { bytes_per_second, ..Link::default() };
+            os().set_link([10, 0, 0, from].into(), [10, 0, 0, to].into(), link);
+        }
+    }
+}
+
+#[test]
+fn server_that_returns_is_not_ready_while_its_snapshot_arrives() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| {
+            builder.configure(|config| {
+                config.node.compact_after_bytes = 100_000;
+                config.node.catch_up_log_bytes = 0;
+            })
+        });
+        servers[2].run(|server| server.call(add("x")).map(|_| server.stop())).unwrap().unwrap();
+        servers[0].run(|server| server.call(add(&"x".repeat(1_200_000)))).unwrap();
+        sleep(SECOND);
+        throttle_servers(100_000);
+        let returned = start_on_machine::<Words>(&servers[2].process.machine(), |builder| builder);
+        let returned = returned.join().unwrap().unwrap();
+        becomes_true(11 * SECOND..15 * SECOND, "it is ready", || {
+            sleep(100 * MILLISECOND);
+            returned.run(|server| server.server_status().readiness_failures().count() == 0)
+        });
+        assert_eq!(returned.run(|server| server.status().unwrap().counters.snapshots_restored), 1);
+    });
+}
+
+/// The command needs longer for a link than any timeout of the servers, like one of 8 MiB at 10 Mbit/s.
+#[test]
+fn call_ends_although_its_command_takes_long_to_cross_a_link() {
+    for is_on_leader in [true, false] {
+        simulate(|| {
+            let servers = cluster_on_machines::<Words>(|builder| builder);
+            sleep(2 * SECOND);
+            throttle_servers(300_000);
+            let caller = servers.iter().find(|server| server.run(leads) == is_on_leader).unwrap();
+            let call =
+                |server: &Server<Words>| server.with_timeout(60 * SECOND).call(add(&"x".repeat(2_000_000)));
+            assert_eq!(takes(6 * SECOND..15 * SECOND, || caller.run(call)), Ok(1));
+        });
+    }
+}
+
+#[test]
+fn slow_clone_is_reported_once() {
+    simulate(|| {
+        let log = Log::default();
+        let builder = lone_server().logger(log.logger());
+        let server = start_one(builder.configure(|config| config.node.compact_after_bytes = 1_000));
+        for _ in 0..2 {
+            let hold = Hold::new(CLONE);
+            server.call(add(&"x".repeat(2_000))).unwrap();
+            sleep(SECOND);
+            drop(hold);
+            sleep(SECOND);
+        }
+        assert_eq!(log.count("persistent collections"), 1);
+        assert_contains(&server.metrics().render(), "event=\"slow_clone\"} 1");
+    });
+}
+
+#[test]
+fn replica_that_starts_slowly_delays_no_other_group() {
+    simulate(|| {
+        let addresses = addresses::<2>();
+        let servers = cluster(&addresses);
+        let groups = servers.each_ref().map(|server| {
+            [place_on(server, "slow", &addresses[..1]), place_on(server, "other", &addresses[1..])]
+        });
+        let hold = Hold::new(CLONE);
+        let admin = servers[0].admin();
+        let mut moved = admin.group("slow").replica(&addresses[0]).move_to(&addresses[1]);
+        wait_until("the replica starts", || hold.calls() > 0);
+        admin.group("other").remove().wait(TIMEOUT).unwrap();
+        wait_until("the replica of the other group has stopped", || groups[1][1].status().is_none());
+        drop(hold);
+        moved.wait(TIMEOUT).unwrap();
+    });
+}
+
+#[test]
+fn server_is_not_ready_while_it_applies_what_was_committed_during_a_stall() {
+    simulate(|| {
+        let server = start_one(lone_server());
+        let is_ready = || server.server_status().readiness_failures().count() == 0;
+        server.call(add("x")).unwrap();
+        wait_until("it is ready", is_ready);
+        let hold = Hold::new("held");
+        let _query = server.query_async(count("held"));
+        sleep(7 * SECOND);
+        let _calls: Vec<_> = (0..60).map(|_| server.call_async(add(SLOW))).collect();
+        sleep(20 * SECOND);
+        drop(hold);
+        for _ in 0..10 {
+            sleep(200 * MILLISECOND);
+            assert!(!is_ready());
+        }
+        wait_until("it is ready again", is_ready);
+    });
+}
