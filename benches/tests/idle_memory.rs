@@ -30,7 +30,7 @@ const REPLICAS: usize = 3;
 /// - 1,000: the group in the log's index and in the placement table;
 /// - 400: the `Group` that the program holds, with its session;
 /// - 3,000: many small allocations, such as the first entries, and the growth of buffers that all groups
-/// share.
+///   share.
 const BYTES_MAX: usize = 12_500;
 
 const TIMEOUT: Duration = Duration::from_secs(120);

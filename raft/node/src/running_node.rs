@@ -292,6 +292,7 @@ impl RunningNode {
             // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.
             self.applier.give_up();
         }
+        self.shared.activity.is_stopping.store(true, Ordering::Relaxed);
         if self.applier.queue.push(&mut vec![ApplyJob::Stop]) | self.applier.queue.close() {
             tasks.applies.push(Arc::clone(&self.applier));
         }

@@ -1,18 +1,20 @@
 //! Shows other threads what a state machine is doing, even while it blocks its own.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::{consensus::LogIndex, thread_role::ThreadRole};
 
 /// The number of bits for the kind of the call.
 const KIND_BITS: u32 = 3;
 
-/// The progress of an applier. Only the applier changes it.
+/// The progress of an applier. Only the applier changes its counters.
 #[derive(Default)]
 pub(crate) struct Activity {
     /// The number of calls so far, followed by the kind of the current one plus 1, or by 0 if there is none.
     calls: AtomicU64,
     last_applied: AtomicU64,
+    /// Whether the node waits for the end of the applier. The main loop sets this.
+    pub(crate) is_stopping: AtomicBool,
 }
 
 /// A method of the [state machine](crate::StateMachine).

@@ -326,7 +326,7 @@ impl<S: Machine> Applier<S> {
                     self.outcomes.push((entry.id.index, outcome));
                 }
                 (report.applied, report.entries) = (Some(entry.id.index), report.entries + 1);
-                slice.end_call();
+                slice.end_call(&self.activity);
                 if slice.is_over() {
                     if let Some(last) = entries.last_id().filter(|last| *last != entry.id) {
                         self.backlog.push_front(entries.slice(entry.id.index.next(), last.index));
@@ -389,7 +389,7 @@ impl<S: Machine> Applier<S> {
             report.answers += 1;
             let wake = self.complete_current(answer.map(Outcome::Applied));
             wakes.extend(Some(wake).filter(WakeUp::is_due));
-            slice.end_call();
+            slice.end_call(&self.activity);
         }
         // As with responses, fill all tickets before any thread is woken.
         drop(wakes);

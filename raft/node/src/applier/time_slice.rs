@@ -1,7 +1,8 @@
 //! The time for which the applier works before it reports, and before its thread does other work.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
+use super::activity::Activity;
 use crate::env::Instant;
 
 /// Reading the clock would noticeably slow down calls that take less than this.
@@ -26,10 +27,10 @@ impl TimeSlice {
         Self { begin: Instant::now(), length, used: Duration::ZERO, calls: (0, 1) }
     }
 
-    /// Records the end of a call.
-    pub(super) fn end_call(&mut self) {
+    /// Records the end of a call. A node that stops cannot wait for many slow calls that follow cheap ones.
+    pub(super) fn end_call(&mut self, activity: &Activity) {
         let (calls, due) = (self.calls.0 + 1, self.calls.1);
-        if calls < due {
+        if calls < due && !activity.is_stopping.load(Ordering::Relaxed) {
             self.calls.0 = calls;
             return;
         }

@@ -220,3 +220,13 @@ fn restart_replays_only_seconds_of_slow_commands() {
         assert!(nodes.status(N1).counters.snapshots_made <= 10);
     });
 }
+
+#[test]
+fn stop_does_not_wait_for_slow_commands_that_follow_cheap_ones() {
+    simulate(|| {
+        let mut nodes = Nodes::start(1);
+        drop(nodes.handle(N1).propose_all([["x"; 32], ["slow"; 32]].concat()));
+        sleep(TICK);
+        takes(SECOND..5 * SECOND, || nodes.take(N1).stop().unwrap());
+    });
+}
