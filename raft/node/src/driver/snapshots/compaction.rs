@@ -167,7 +167,12 @@ impl Compaction {
             let bytes = self.bytes_since(point);
             bytes <= self.after_bytes / 4 || (is_previous && bytes / 2 <= self.after_bytes)
         };
-        self.points.iter().find(may_stay).map(|point| point.index)
+        // Older entries may be small but slow, and a new member would have to apply all of them.
+        self.points
+            .iter()
+            .filter(|point| point.index >= self.snapshot_index)
+            .find(may_stay)
+            .map(|point| point.index)
     }
 
     /// Returns whether the entries since the last snapshot are large or slow enough for the next one.
