@@ -57,7 +57,8 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
         write_stall_ticks: [election_ticks, 200],
         max_pending_messages: [50, 500],
         max_events_per_iteration: [1, 10],
-        stop_timeout: [Duration::from_secs(3)],
+        // A stop may have to wait for two commands, and those of a slow joiner take four seconds each.
+        stop_timeout: [Duration::from_secs(9)],
         snapshot_expansion_factor: [0, 1],
         sync_state_after: [Duration::from_millis(200), Duration::from_secs(30)],
         priorities: [priorities],

@@ -134,6 +134,30 @@ fn operate_during_outage(
     cluster.run_until(OPERATION_WAIT, |cluster| cluster.operators.unfinished().is_none()).map(drop)
 }
 
+/// Returns whether a server joins within [`JOIN_MAX`]. That begins when it has applied the commands from
+/// before its start, which may be expensive.
+fn joins_in_time(cluster: &mut ServerCluster, host: usize) -> Step<bool> {
+    let shared = cluster.context.lock();
+    let ids = shared.groups.iter().map(|group| group.id.unwrap_or(GroupId::MAIN));
+    let commits: Vec<_> = ids.map(|id| (id, shared.checker.commit(id))).collect();
+    drop(shared);
+    let mut replayed = 0;
+    let mut deadline = cluster.now() + JOIN_MAX;
+    while cluster.now() < deadline {
+        if cluster.run_until(Duration::from_secs(1), |cluster| cluster.hosts[host].is_established)? {
+            return Ok(true);
+        }
+        let applied = commits
+            .iter()
+            .map(|(id, commit)| cluster.context.lock().checker.applied(host, *id).min(*commit).0)
+            .sum();
+        if std::mem::replace(&mut replayed, applied) < applied {
+            deadline = cluster.now() + JOIN_MAX;
+        }
+    }
+    Ok(false)
+}
+
 /// Lets a new server vanish while it joins, and checks that nothing waits for it.
 pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) -> Step {
     cluster.heal()?;
@@ -162,7 +186,7 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     cluster.run_for(Duration::from_secs(1))?;
     check_service(cluster, &cluster.context.wanted_groups())?;
     if let Ok(next) = set_up_joiner(&mut cluster.hosts)
-        && !cluster.run_until(JOIN_MAX, |cluster| cluster.hosts[next].is_established)?
+        && !joins_in_time(cluster, next)?
     {
         let message =
             format!("m{} has not joined in {JOIN_MAX:?}, after m{} has vanished", next + 1, joiner + 1);
