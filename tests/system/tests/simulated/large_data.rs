@@ -23,8 +23,12 @@ fn server_that_returns_is_not_ready_while_its_snapshot_arrives() {
                 config.node.catch_up_log_bytes = 0;
             })
         });
-        servers[2].run(|server| server.call(add("x")).map(|_| server.stop())).unwrap().unwrap();
-        servers[0].run(|server| server.call(add(&"x".repeat(1_200_000)))).unwrap();
+        admin(&ON_MACHINES).group(quorate::admin::MAIN_GROUP).transfer(ON_MACHINES[0]).wait(TIMEOUT).unwrap();
+        // With a snapshot at the end of its log, the server has applied all that it has when it returns.
+        servers[0].run(|server| server.call(add(&"x".repeat(130_000)))).unwrap();
+        sleep(SECOND);
+        servers[2].run(Server::stop).unwrap();
+        servers[0].run(|server| server.call(add(&"x".repeat(1_070_000)))).unwrap();
         sleep(SECOND);
         throttle_servers(100_000);
         let returned = start_on_machine::<Words>(&servers[2].process.machine(), |builder| builder);
