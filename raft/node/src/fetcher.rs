@@ -1,7 +1,7 @@
 //! Reads stored entries on other threads, so that the main loop does not wait for a disk.
 //!
-//! The core needs them for a follower or a state machine that is far behind. It is told that they are
-//! [not available yet](StorageError::LogTemporarilyUnavailable), and asks again when they have arrived.
+//! The core reads old entries for a follower or a state machine that is far behind. Its first read returns
+//! [`StorageError::LogTemporarilyUnavailable`] and starts a fetch. The core reads again when that has ended.
 
 use std::{
     collections::BTreeMap,

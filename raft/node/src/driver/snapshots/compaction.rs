@@ -357,7 +357,9 @@ mod tests {
             assert!(compaction.apply(index, 1));
             compaction.on_failed(1);
         }
-        (0..RETRY_TIMEOUTS).for_each(|_| compaction.on_tick(Duration::ZERO));
+        for _ in 0..RETRY_TIMEOUTS {
+            compaction.on_tick(Duration::ZERO);
+        }
         assert!(compaction.apply(8, 0));
     }
 
