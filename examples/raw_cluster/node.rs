@@ -174,7 +174,7 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
 
     fn compact(&mut self) -> Result<()> {
         if self.uncompacted_entries >= COMPACT_AFTER_ENTRIES
-            && let Some(snapshot) = self.raw.create_snapshot(encode(&self.store))?
+            && let Some(snapshot) = self.raw.create_snapshot(self.raw.applied(), encode(&self.store))?
         {
             let last = snapshot.last.index;
             self.storage.compact(snapshot, KEEP_ENTRIES)?;

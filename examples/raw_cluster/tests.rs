@@ -3,12 +3,12 @@
 use std::{cell::RefCell, collections::VecDeque, fs, path::Path, rc::Rc};
 
 use crossbeam_channel::{Receiver, bounded};
+#[cfg(feature = "simulation")]
+use quorate_consensus::conformance;
 use quorate_consensus::{
     ChangeStep, Entry, EntryId, Envelope, HardState, LogIndex, MemStorage, Membership, NodeId, Ready,
     StateRole, Storage as _, StorageWriter as _, Term,
 };
-#[cfg(feature = "simulation")]
-use quorate_simulator::conformance;
 
 use crate::{
     node::{COMPACT_AFTER_ENTRIES, Node, Reply, Request},

@@ -9,7 +9,7 @@ use quorate::{
     transport::MemNetwork,
     typed::{Typed, encode},
 };
-use quorate_simulator::conformance;
+use quorate_consensus::conformance;
 use slog::{Discard, Logger, o};
 
 use super::{GuestBook, storage::RedbLog};

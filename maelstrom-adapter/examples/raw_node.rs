@@ -245,7 +245,8 @@ impl Node {
     /// Replaces the beginning of the log by a snapshot, so that the log does not grow for ever.
     fn compact_if_due(&mut self) -> Result {
         if self.commands_since_snapshot >= COMPACT_AFTER
-            && let Some(snapshot) = self.raw.create_snapshot(serde_json::to_vec(&self.store)?)?
+            && let Some(snapshot) =
+                self.raw.create_snapshot(self.raw.applied(), serde_json::to_vec(&self.store)?)?
         {
             self.storage.compact(snapshot, COMPACT_AFTER)?;
             self.commands_since_snapshot = 0;

@@ -74,7 +74,9 @@ fn raw_node(criterion: &mut Criterion) {
             node.step(append(index)).expect("a sound append is taken");
             settle(&mut node, &mut storage);
             if index % 1024 == 0 {
-                let snapshot = node.create_snapshot(Bytes::new()).expect("storage in memory can be read");
+                let snapshot = node
+                    .create_snapshot(node.applied(), Bytes::new())
+                    .expect("storage in memory can be read");
                 storage.compact(snapshot.expect("entries were applied"), 0).expect("the snapshot is newer");
             }
         });

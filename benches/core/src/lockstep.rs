@@ -323,7 +323,7 @@ impl<S: StorageWriter> Lockstep for Cluster<S> {
 
     fn compact(&mut self, keep: u64) -> Result<(), Failure> {
         for node in &mut self.nodes {
-            if let Some(snapshot) = node.raw.create_snapshot(Bytes::new())? {
+            if let Some(snapshot) = node.raw.create_snapshot(node.raw.applied(), Bytes::new())? {
                 node.storage.compact(snapshot, keep)?;
             }
         }

@@ -112,7 +112,7 @@ fn run(id: u8, socket: &UdpSocket, cluster: &Cluster) -> Result<usize> {
             state.extend(ready.commands().flat_map(|entry| entry.data().clone()));
             node.advance(ready);
         }
-        if let Some(snapshot) = node.create_snapshot(Vec::from_iter(state.iter().copied()))? {
+        if let Some(snapshot) = node.create_snapshot(node.applied(), Vec::from_iter(state.iter().copied()))? {
             node.release_entries(snapshot.last.index);
             storage.compact(snapshot, 0)?;
         }

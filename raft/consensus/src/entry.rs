@@ -46,7 +46,7 @@ impl Entry {
     /// leaders (§8).
     #[must_use]
     pub fn noop(id: EntryId) -> Self {
-        Proposal { kind: EntryKind::Noop, ..Proposal::command(Bytes::new()) }.into_entry(id)
+        Proposal::NOOP.into_entry(id)
     }
 
     /// A command for the state machine, as almost all entries are.
@@ -69,7 +69,8 @@ impl Entry {
         self.kind() == EntryKind::ConfChange
     }
 
-    /// The context, which is replicated with the entry but not passed to the state machine: see [`ForwardId`].
+    /// The context with which the entry was [proposed](crate::RawNode::propose_with_context), or the
+    /// [`ForwardId`] of a command that a follower has forwarded.
     #[must_use]
     pub fn context(&self) -> &Context {
         match &self.content {
@@ -115,6 +116,8 @@ pub struct Proposal {
 }
 
 impl Proposal {
+    pub(crate) const NOOP: Self = Self { kind: EntryKind::Noop, context: Context::NONE, data: Bytes::new() };
+
     /// Creates a proposal for a command.
     #[must_use]
     pub fn command(data: Bytes) -> Self {

@@ -19,6 +19,9 @@ pub enum NewError {
     /// Storage could not be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The storage was filled wrongly.
+    #[error(transparent)]
+    Usage(#[from] UsageError),
     /// The log lost entries that were committed, so this node may have forgotten what it promised.
     #[error(
         "the hard state says that entry {commit} is committed, but the log ends at {last}: entries were lost; \
@@ -87,7 +90,7 @@ pub enum NewError {
 
 crate::debug_as_display!(NewError);
 
-/// Why there is no [`Ready`](super::Ready). Stop the node.
+/// Why there is no [`Ready`](super::Ready), or no [snapshot](super::RawNode::create_snapshot).
 #[derive(thiserror::Error)]
 pub enum ReadyError {
     /// The log cannot be read.
@@ -153,6 +156,24 @@ pub enum UsageError {
         /// The last entry that was handed out to be applied.
         dispatched: LogIndex,
     },
+    /// An entry has the kind of a change of membership, and other data.
+    #[error(
+        "entry {id} should contain a change of membership, and cannot be read: convert the entries of \
+         raft-rs with wire::decode_entry, and do not copy their fields"
+    )]
+    UnreadableChange {
+        /// The entry.
+        id: EntryId,
+    },
+    /// The node was created with voters that could elect a leader of their own, and has joined a cluster.
+    #[error(
+        "entry {id} shows that this node was created with other voters than its cluster, so its state may \
+         differ: remove it, and add a node with a new id and a storage without members"
+    )]
+    OtherCluster {
+        /// The first change of membership in the cluster's log.
+        id: EntryId,
+    },
 }
 
 crate::debug_as_display!(UsageError);
@@ -163,7 +184,7 @@ pub enum ProposeError {
     /// No leader is known: an election is in progress, or this node is cut off.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
-    /// Another node leads, and this one does not forward proposals.
+    /// Another node leads, and this one does not forward the proposal.
     #[error("node {leader} leads: propose there")]
     NotLeader {
         /// The leader.
@@ -320,7 +341,7 @@ pub enum CampaignError {
     #[error("this node's disk is full: it could take no proposals as a leader")]
     StorageFull,
     /// A change of membership is committed and not applied yet, so this node does not know all voters.
-    #[error("a committed change of membership is not applied yet: apply it first")]
+    #[error("a committed change of membership is not applied yet: handle the next Ready first")]
     UnappliedChange,
 }
 
@@ -380,6 +401,15 @@ pub enum StepError {
         leader: NodeId,
         /// The term in question.
         term: Term,
+    },
+    /// This node has elected itself as the only voter, and another node claims to lead it.
+    #[error(
+        "{from} leads another cluster than this node, which is the only voter of its own: a node that joins \
+         needs a storage without members"
+    )]
+    OtherCluster {
+        /// The other leader.
+        from: NodeId,
     },
     /// The entries cannot follow the previous entry that the message names, or have a later term than the leader.
     #[error("{from} sent entries that cannot follow {previous} in term {term}")]

@@ -340,6 +340,7 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         | Message::ProposeRefused { .. }
         | Message::TransferRequest
         | Message::TimeoutNow
+        | Message::SnapshotWanted { .. }
         | Message::ReadIndex { .. }
         | Message::ReadIndexResponse { .. } => {}
     }

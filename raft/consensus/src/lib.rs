@@ -121,15 +121,17 @@
 //! but a peer that lies consistently can break the agreement.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
-#![cfg_attr(not(test), no_std)]
+#![cfg_attr(not(any(test, feature = "conformance")), no_std)]
 
 extern crate alloc;
-#[cfg(all(feature = "std", not(test)))]
+#[cfg(all(feature = "std", not(any(test, feature = "conformance"))))]
 extern crate std;
 
 #[cfg(any(feature = "prost", feature = "serde"))]
 mod codec;
 mod config;
+#[cfg(feature = "conformance")]
+pub mod conformance;
 mod debug_as_display;
 mod entries;
 mod entry;
@@ -159,7 +161,9 @@ pub use error::{
 };
 pub use message::{Envelope, Message};
 pub use progress::SnapshotStatus;
-pub use quorum::{ChangeError, ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, Transition};
+pub use quorum::{
+    ChangeError, ChangeFormat, ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, Transition,
+};
 pub use raft::role::StateRole;
 pub use raw_node::RawNode;
 pub use ready::{

@@ -191,6 +191,12 @@ pub enum Message {
         /// Everything that was committed when the request came is at or below this index.
         index: LogIndex,
     },
+    /// *Follower of raft-rs → leader.* Its program has called `request_snapshot`. Until it has one, this is
+    /// its answer to all appends and heartbeats. Nodes of this library never send it.
+    SnapshotWanted {
+        /// The follower's last entry. The snapshot must contain it, because the follower drops its log.
+        index: LogIndex,
+    },
 }
 
 impl Message {
@@ -210,6 +216,7 @@ impl Message {
             | Self::AppendAccepted { .. }
             | Self::AppendRejected { .. }
             | Self::EntriesLost { .. }
+            | Self::SnapshotWanted { .. }
             | Self::HeartbeatResponse { .. }
             | Self::Propose { .. }
             | Self::ProposeAccepted { .. }
@@ -245,6 +252,7 @@ impl Message {
             Self::TimeoutNow => "timeout_now",
             Self::ReadIndex { .. } => "read_index",
             Self::ReadIndexResponse { .. } => "read_index_response",
+            Self::SnapshotWanted { .. } => "snapshot_wanted",
         }
     }
 }
@@ -300,6 +308,7 @@ impl fmt::Display for Message {
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex { .. } => f.write_str("ReadIndex"),
             Self::ReadIndexResponse { index, .. } => write!(f, "ReadIndexResponse index={index}"),
+            Self::SnapshotWanted { index } => write!(f, "SnapshotWanted index={index}"),
         }
     }
 }

@@ -8,7 +8,7 @@ use slog::{Logger, error};
 
 use super::{
     config::Config,
-    entry::{Entry, Proposal},
+    entry::{Context, Entry, Proposal},
     error::{
         CampaignError, ConfChangeError, NewError, ProposeError, ReadError, ReadyError, StepError,
         TransferError, UsageError,
@@ -113,6 +113,7 @@ use super::{
 /// calls [`advance_append_async`](Self::advance_append_async) instead, and passes the work on. It executes the writes in
 /// the order of the `Ready`s, and so the restores and committed entries. It reports its progress with
 /// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to).
+/// Only work needs a report: a write with [`must_sync`](Ready::must_sync), a restore, and a command.
 ///
 /// # Determinism
 ///
@@ -129,6 +130,8 @@ pub struct RawNode {
     spare: Option<Box<Ready>>,
     /// The number of the last `Ready` that was given back.
     advanced: u64,
+    /// The number of the last `Ready` with `must_sync`. The writes after it need no report.
+    last_sync: u64,
     /// The writes that change the term or the vote, with their numbers, until they are reported.
     unverified_votes: VecDeque<(u64, HardState)>,
     /// As the last Ready said.
@@ -149,7 +152,7 @@ impl RawNode {
     /// For a new cluster, put the same voters into the storage of every node, for example with `MemStorage::with_voters`.
     /// A node that joins later begins without members, and learns them from the log. It may also be given those first
     /// voters, and it needs them if a leader of raft-rs adds it. Never give it other voters: they could elect a leader of
-    /// their own.
+    /// their own ([`UsageError::OtherCluster`]).
     ///
     /// # Errors
     /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash explains.
@@ -166,6 +169,7 @@ impl RawNode {
             usage_error: None,
             spare: None,
             advanced: 0,
+            last_sync: 0,
             unverified_votes: VecDeque::new(),
             hard_state: HardState { commit, ..raft.hard_state() },
             leadership: raft.leadership(),
@@ -222,6 +226,20 @@ impl RawNode {
         self.call(|raft| raft.propose(proposal))
     }
 
+    /// Appends a command with a context, which all nodes find in [`Entry::context`]. Only a leader can do
+    /// this. It is for clusters with nodes of raft-rs, whose programs often expect a context in each entry.
+    ///
+    /// # Errors
+    /// As for [`propose`](Self::propose), and [`ProposeError::NotLeader`] on a follower.
+    pub fn propose_with_context(
+        &mut self,
+        context: impl Into<Bytes>,
+        data: impl Into<Bytes>,
+    ) -> Result<EntryId, ProposeError> {
+        let proposal = Proposal { context: Context::new(context.into()), ..Proposal::command(data.into()) };
+        self.call(|raft| raft.propose_on_leader(proposal))
+    }
+
     /// Proposes several commands at once, in this order. Returns the result for the first one, or `None` if there are
     /// no commands. The ids of the others follow that of the first: see [`Proposed::nth`].
     ///
@@ -254,12 +272,25 @@ impl RawNode {
     /// Proposes a change of membership. Only a leader can do this.
     ///
     /// Each node puts the change in effect when it hands out the committed entry, and says so in [`Ready::conf_changes`].
-    /// The change is done when it is [settled](Self::settled).
+    /// The change is done when it is [settled](Self::settled). A leader that has lost its vote then hands over.
     ///
     /// # Errors
     /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
-        self.call(|raft| raft.propose_conf_change(change))
+        self.propose_conf_change_with_context(Bytes::new(), change)
+    }
+
+    /// Proposes a change in an entry with a [context](Self::propose_with_context). That is the context of the
+    /// entry, and not [`ConfChange::context`].
+    ///
+    /// # Errors
+    /// As for [`propose_conf_change`](Self::propose_conf_change).
+    pub fn propose_conf_change_with_context(
+        &mut self,
+        context: impl Into<Bytes>,
+        change: &ConfChange,
+    ) -> Result<EntryId, ConfChangeError> {
+        self.call(|raft| raft.propose_conf_change(Context::new(context.into()), change))
     }
 
     /// Checks that this node leads, and that no change of membership is in progress. If a quorum then
@@ -422,7 +453,9 @@ impl RawNode {
         if self.raft.outbox.has_persisted() {
             self.add_persisted_messages(&mut ready);
         }
-        if !ready.must_sync && self.raft.outbox.waits_for(ready.number) {
+        if ready.must_sync {
+            self.last_sync = ready.number;
+        } else if self.raft.outbox.waits_for(ready.number) {
             self.raft.outbox.drop_repeated(ready.number);
         }
         // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, reads that needed
@@ -431,7 +464,7 @@ impl RawNode {
             || self.raft.log.has_applicable()
             || ready.restore.is_some();
         if has_conf_change {
-            self.apply_conf_changes(&mut ready);
+            self.apply_conf_changes(&mut ready).inspect_err(|error| self.fail(*error))?;
         }
         Ok(ready)
     }
@@ -478,21 +511,21 @@ impl RawNode {
 
     /// Puts the changes of membership among the committed entries in effect. What follows from them is in the next `Ready`.
     #[cold]
-    fn apply_conf_changes(&mut self, ready: &mut Ready) {
+    fn apply_conf_changes(&mut self, ready: &mut Ready) -> Result<(), UsageError> {
         self.may_have_ready = true;
         for entry in ready.committed_entries.iter().flatten().filter(|entry| entry.is_change()) {
-            if let Some(applied) = self.checked(|raft| raft.apply_conf_change(entry)) {
-                self.notify_tracers(&Call::Change(&applied));
-                ready.conf_changes.push(applied);
-            }
+            let applied = self.checked(|raft| raft.apply_conf_change(entry))?;
+            self.notify_tracers(&Call::Change(&applied));
+            ready.conf_changes.push(applied);
         }
+        Ok(())
     }
 
     /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state machine is
     /// restored, and the entries are applied. A mistake is reported by the next call of [`ready`](Self::ready).
     #[inline]
     pub fn advance(&mut self, mut ready: Box<Ready>) {
-        self.advance_append_async(&ready);
+        self.take_back(&ready);
         self.on_persist_ready(ready.number);
         if self.raft.log.applying() > self.raft.log.applied() {
             self.advance_apply_to(self.raft.log.applying());
@@ -507,6 +540,17 @@ impl RawNode {
     /// [`advance_apply_to`](Self::advance_apply_to) when they are applied.
     #[inline]
     pub fn advance_append_async(&mut self, ready: &Ready) {
+        self.take_back(ready);
+        // The earlier reports also cover this `Ready`, as far as it has no work.
+        self.on_persist_ready(self.raft.outbox.persisted);
+        let applied = self.raft.log.applied();
+        if self.raft.log.applied_with(applied) > applied {
+            self.advance_apply_to(applied);
+        }
+    }
+
+    #[inline]
+    fn take_back(&mut self, ready: &Ready) {
         let is_expected =
             self.awaits_advance() && (ready.number, ready.seed) == (self.advanced + 1, self.raft.config.seed);
         self.advanced += 1;
@@ -518,12 +562,13 @@ impl RawNode {
     }
 
     /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A `Ready` without
-    /// [`must_sync`](Ready::must_sync) may be reported as soon as the earlier ones are.
+    /// [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the earlier ones are.
     ///
     /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were overwritten in the
     /// meantime do not count as durable.
     #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
+        let number = if number >= self.last_sync { number.max(self.advanced) } else { number };
         if number <= self.raft.outbox.persisted || self.usage_error.is_some() {
             return;
         }
@@ -566,7 +611,8 @@ impl RawNode {
     }
 
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to
-    /// there. Indexes may be left out, or be repeated.
+    /// there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report, but
+    /// **each restore does**: the entries after it wait for that.
     #[inline]
     pub fn advance_apply_to(&mut self, index: LogIndex) {
         let dispatched = self.raft.log.applying();
@@ -574,6 +620,7 @@ impl RawNode {
             self.fail(UsageError::NotDispatched { index, dispatched });
         }
         if self.usage_error.is_none() {
+            let index = self.raft.log.applied_with(index);
             self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
             self.notify_tracers(&Call::Applied(index));
         }
@@ -590,22 +637,43 @@ impl RawNode {
         }
     }
 
-    /// Returns a snapshot of the state machine, whose state is `data`, with its last entry and the membership as of that
-    /// entry (§7). Call this after [`advance`](Self::advance), and pass the snapshot to
-    /// [`StorageWriter::compact`](crate::StorageWriter::compact).
+    /// Returns a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
+    /// state after the entry at `index`, and the node adds the term and the membership as of that entry.
     ///
-    /// Returns `None` if there can be no new snapshot now: nothing was applied since the last one, the state machine has
-    /// work that is not reported as done, or this node has just joined and does not know the members yet.
+    /// Take the index together with the state. Later entries may be applied while that is being encoded.
+    ///
+    /// Returns `None` if a stored snapshot, or one from the leader, contains the entry already, or if this
+    /// node has joined later, and does not know the members as of that entry.
     ///
     /// # Errors
-    /// [`StorageError`] if the log cannot be read.
-    pub fn create_snapshot(&self, data: impl Into<SnapshotData>) -> Result<Option<Snapshot>, StorageError> {
-        let membership = &self.raft.membership;
-        if membership.voters.incoming.nodes().is_empty() || self.usage_error.is_some() {
+    /// [`UsageError::NotDispatched`] if no `Ready` has handed out the entry, or the error of the storage.
+    pub fn create_snapshot(
+        &self,
+        index: LogIndex,
+        data: impl Into<SnapshotData>,
+    ) -> Result<Option<Snapshot>, ReadyError> {
+        let log = &self.raft.log;
+        if index > log.applying() {
+            return Err(UsageError::NotDispatched { index, dispatched: log.applying() }.into());
+        }
+        let stored = log.stored_state()?;
+        if index <= stored.snapshot_index || self.usage_error.is_some() {
             return Ok(None);
         }
-        let last = self.raft.log.next_snapshot()?;
-        Ok(last.map(|last| Snapshot { last, membership: membership.clone(), data: data.into() }))
+        let Some(term) = log.term(index)? else { return Ok(None) };
+        let membership = log.membership_at::<ReadyError>(index, stored)?;
+        Ok(membership.is_known().then(|| Snapshot {
+            last: EntryId { term, index },
+            membership,
+            data: data.into(),
+        }))
+    }
+
+    /// Whether a follower of raft-rs has called `request_snapshot`, and the stored snapshot is too old for
+    /// it. [Create](Self::create_snapshot) one of all applied entries. The follower waits until then.
+    #[must_use]
+    pub fn is_snapshot_wanted(&self) -> bool {
+        self.raft.is_snapshot_wanted()
     }
 
     /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to

@@ -163,6 +163,12 @@ impl RawNode {
         self.raft.hard_state()
     }
 
+    /// The last entry that counts as applied. After [`advance`](Self::advance), the state machine is there.
+    #[must_use]
+    pub fn applied(&self) -> LogIndex {
+        self.raft.log.applied()
+    }
+
     /// The membership in effect.
     #[must_use]
     pub fn membership(&self) -> &Membership {

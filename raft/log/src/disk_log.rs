@@ -96,6 +96,14 @@ impl DiskLog {
         Ok(self.open.writer()?.groups.iter().map(|log| log.id).collect())
     }
 
+    /// Returns the id of the replica that the log has of `group`, if any.
+    ///
+    /// # Errors
+    /// Returns a [`StorageError`] if an earlier write has failed.
+    pub fn replica(&self, group: GroupId) -> Result<Option<NodeId>, StorageError> {
+        Ok(held_replica(&*self.open.writer()?, group))
+    }
+
     /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
     /// A program with only one group uses [`GroupId::DEFAULT`].
     ///
@@ -103,15 +111,15 @@ impl DiskLog {
     /// one. A node that joins later passes `Membership::default()`, and [learns the members from the log](crate::consensus::RawNode::new).
     /// If the log already contains the group, `initial` is ignored.
     ///
-    /// A new group becomes durable with its first write. If the log contains an earlier replica of the group, that
-    /// replica is removed first.
+    /// A new group becomes durable with its first write. This never deletes anything: to replace a replica,
+    /// [remove](Self::remove_group) it first.
     ///
     /// # Errors
     /// Returns
     ///
     /// - [`OpenError::GroupRemoved`] if this replica, or a later one, was [removed](Self::remove_group) from this log.
     ///   It must not vote again, because it no longer knows its earlier votes.
-    /// - [`OpenError::OtherServer`] if the log belongs to another server.
+    /// - [`OpenError::OtherReplica`] if the log has the group under another id.
     /// - [`OpenError::GroupInUse`] if the group is already open.
     /// - [`OpenError::Io`] if the log cannot be written.
     pub fn group(
@@ -126,18 +134,13 @@ impl DiskLog {
         if held.as_ref().is_some_and(|log| log.is_open()) {
             return Err(OpenError::GroupInUse(group));
         }
-        let held_replica = held.as_ref().and_then(|log| log.state.read().start.replica);
-        if let Some(held) = held_replica.filter(|held| !is_same_server(group, *held, replica)) {
-            return Err(OpenError::OtherServer { group, held, replica });
-        }
-        if writer.groups.removed(group) >= Some(replica) || held_replica > Some(replica) {
+        if writer.groups.removed(group) >= Some(replica) {
             return Err(OpenError::GroupRemoved { group, replica });
         }
-        let earlier = held_replica.filter(|held| *held < replica);
-        if let Some(earlier) = earlier {
-            remove(&mut writer, group, earlier).map_err(failed)?;
+        if let Some(held) = held_replica(&writer, group).filter(|held| *held != replica) {
+            return Err(OpenError::OtherReplica { group, held, replica });
         }
-        let log = match held.filter(|_| earlier.is_none()) {
+        let log = match held {
             Some(log) if log.state.read().is_damaged() => {
                 return Err(Damage::new(
                     &self.open.shared.directory,
@@ -164,35 +167,37 @@ impl DiskLog {
         Ok(DiskStorage::new(Arc::clone(&self.open), log))
     }
 
-    /// Removes a replica with its entries and snapshots, and leaves a permanent record of that. This replica, and
-    /// earlier ones, cannot be created again, because they would not remember their votes. A later replica of the group
-    /// can be.
+    /// Removes a replica with its entries and snapshots, and leaves a permanent record of that. It cannot be
+    /// created again, because it would not remember its votes. The group's next replica needs a greater id.
     ///
-    /// Does nothing if the replica was already removed, or if the log contains a later one.
+    /// Does nothing if the replica was already removed.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns
-    /// [`StorageError::Io`] if the group is in use, so drop its [`DiskStorage`] first. [`GroupId::DEFAULT`] cannot be
-    /// removed. To remove it, delete the log's directory.
+    /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns [`StorageError::Io`]
+    /// if the log has another replica, or if the group is in use, so drop its [`DiskStorage`] first.
+    /// [`GroupId::DEFAULT`] cannot be removed. To remove it, delete the log's directory.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
-        let held = writer.groups.get(group);
-        let held_replica = held.and_then(|log| log.state.read().start.replica);
+        if writer.groups.removed(group) >= Some(replica) {
+            return Ok(());
+        }
+        let held = writer.groups.get(group).map(Arc::clone);
         let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
         require(group != GroupId::DEFAULT, refusal)?;
         let refusal = "this group is in use: stop its node before you remove it";
-        require(held.is_none_or(|log| !log.is_open()), refusal)?;
-        let refusal = "this log belongs to another server: start each server with its own directory";
-        require(held_replica.is_none_or(|held| is_same_server(group, held, replica)), refusal)?;
-        if held_replica > Some(replica) || writer.groups.removed(group) >= Some(replica) {
-            return Ok(());
+        require(held.as_ref().is_none_or(|log| !log.is_open()), refusal)?;
+        let refusal = "the log has another replica of this group: start each server with its own directory";
+        require(held_replica(&writer, group).is_none_or(|held| held == replica), refusal)?;
+        writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
+        if let Some(log) = held {
+            writer.background.remove_snapshots(group, log.take_snapshots());
         }
-        remove(&mut writer, group, replica)
+        Ok(())
     }
 }
 
-fn is_same_server(group: GroupId, one: NodeId, other: NodeId) -> bool {
-    group.server_of(one) == group.server_of(other)
+fn held_replica(writer: &LogWriter, group: GroupId) -> Option<NodeId> {
+    writer.groups.get(group)?.state.read().start.replica
 }
 
 /// Creates a group. It becomes durable with the next flush.
@@ -203,14 +208,4 @@ fn begin(writer: &mut LogWriter, group: GroupId, start: LogStart) -> Result<Arc<
         std::iter::empty(),
     )?;
     Ok(writer.groups.insert(group, LogState::new(start)))
-}
-
-/// Removes a replica and all earlier ones. The removal is durable when this function returns.
-fn remove(writer: &mut LogWriter, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
-    let log = writer.groups.get(group).map(Arc::clone);
-    writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
-    if let Some(log) = log {
-        writer.background.remove_snapshots(group, log.take_snapshots());
-    }
-    Ok(())
 }

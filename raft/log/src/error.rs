@@ -21,7 +21,7 @@ pub enum OpenError {
     /// The group is already open in this process.
     #[error("{0} is already open in this process: stop its other node first")]
     GroupInUse(GroupId),
-    /// This replica of the group was removed from the log, or replaced by a later one.
+    /// This replica of the group was removed from the log, or one with a greater id was.
     #[error(
         "{replica} was removed from {group} on this server, and its data was deleted: add the server to the group \
          again, which gives the replica a new id"
@@ -32,12 +32,11 @@ pub enum OpenError {
         /// The replica that was to be opened.
         replica: NodeId,
     },
-    /// The log belongs to another server: the directory is that server's, or a copy of it.
+    /// The log has another replica of the group. Usually the directory is another server's, or a copy of it.
     #[error(
-        "this log contains {group} as {held}, which belongs to another server than {replica}: start each server \
-         with its own directory"
+        "this log contains {group} as {held}, and not as {replica}: start each server with its own directory"
     )]
-    OtherServer {
+    OtherReplica {
         /// The group.
         group: GroupId,
         /// The replica that the log holds.
@@ -132,7 +131,7 @@ impl OpenError {
             Self::Gone(_) => io::ErrorKind::NotFound,
             Self::Damaged(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
             Self::InUse(_) | Self::GroupInUse(_) => io::ErrorKind::WouldBlock,
-            Self::SegmentSize(_) | Self::GroupRemoved { .. } | Self::OtherServer { .. } => {
+            Self::SegmentSize(_) | Self::GroupRemoved { .. } | Self::OtherReplica { .. } => {
                 io::ErrorKind::InvalidInput
             }
         };

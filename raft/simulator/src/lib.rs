@@ -16,7 +16,6 @@
 //!
 //! - [`plan`] describes as data what happens in a simulation. [`trace`] is a readable record of what has happened.
 //! - [`os`] is a simulated operating system, on which real servers and clients run from a seed.
-//! - [`conformance`] checks whether your own storage fulfills its contract.
 //! - The crate `linearizability` checks histories, also those of your own tests.
 //! - [`disk`] is the in-memory file system of the simulated machines. It loses unsynced data, tears writes and returns
 //!   errors when a test tells it to. You can also use it alone, for any code that uses
@@ -27,7 +26,6 @@
 //! limited by a clock.
 
 mod checker;
-pub mod conformance;
 mod counts;
 pub mod disk;
 mod failure;

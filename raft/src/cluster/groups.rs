@@ -16,7 +16,7 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, GroupReply, MetadataCommand},
     node::StopReason,
-    replica::{GroupConfig, Replica, ReplicaSlot},
+    replica::{GroupConfig, Replica, ReplicaSlot, remove_earlier_replica},
     typed::{CallError, State},
 };
 
@@ -218,6 +218,7 @@ impl ClusterAgent {
         };
         self.context.versions.forget(group, self.slot(group).map(|slot| slot.known_version()));
         self.forget_comparisons(group);
+        remove_earlier_replica(&log, group, last)?;
         log.remove_group(group, last)?;
         Ok(self.context.states.remove(group, None)?)
     }

@@ -26,7 +26,7 @@ pub(crate) use self::{
     failure::Failures,
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions, read_threads},
-    slot::ReplicaSlot,
+    slot::{ReplicaSlot, remove_earlier_replica},
     watchers::NextChange,
 };
 use self::{

@@ -15,14 +15,14 @@ use super::{
     state_type::StateType,
 };
 use crate::{
-    consensus::{Membership, Storage as _, StorageWriter as _},
+    consensus::{Membership, NodeId, Storage as _, StorageError, StorageWriter as _},
     env::{
         self, Instant,
         sync::{Mutex, RwLock},
     },
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    log::OpenError,
+    log::{DiskLog, OpenError},
     node::{Component, Node, StartError, StateError, StopReason},
     typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
@@ -163,6 +163,11 @@ impl ReplicaSlot {
             Ok(started) => started,
             // The metadata on this server are outdated: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
+            Err(ServerError::Log(OpenError::OtherReplica { held, .. }))
+                if self.group.server_of(held) == context.server =>
+            {
+                return Ok(());
+            }
             // The start has found new damage.
             Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
             Err(error) => {
@@ -181,7 +186,7 @@ impl ReplicaSlot {
         }
         match (&context.transport, self.group) {
             (Some(transport), GroupId::METADATA) => transport.attach(node.clone()),
-            (Some(transport), group) => transport.attach_group(group, spec.node, node.clone()),
+            (Some(transport), group) => transport.attach_group(group, spec.node, node.clone())?,
             (None, _) => {}
         }
         let (state_type, context) = (self.state_type, Arc::clone(context));
@@ -273,6 +278,7 @@ impl ReplicaSlot {
         context.versions.activate(group, spec.system.version);
         let user = (runner.open)(context.states.dir(group, spec.node));
         let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
+        remove_earlier_replica(&resources.log, group, spec.node).map_err(StartError::from)?;
         let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
         let last = storage.reader().last_index().unwrap_or_default();
         let conditions = context.conditions.of_group(name);
@@ -305,5 +311,19 @@ impl ReplicaSlot {
             }
             None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
         }?)
+    }
+}
+
+/// Deletes the replica that this server had before `replica`, if the server has missed its removal.
+pub(crate) fn remove_earlier_replica(
+    log: &DiskLog,
+    group: GroupId,
+    replica: NodeId,
+) -> Result<(), StorageError> {
+    match log.replica(group)? {
+        Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
+            log.remove_group(group, held)
+        }
+        _ => Ok(()),
     }
 }

@@ -28,7 +28,7 @@ fn entries() -> Entries {
             ChangeStep::Remove(NodeId(1)),
         ],
         context: bytes("why"),
-        base: None,
+        ..ConfChange::default()
     };
     let change = Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data: change.to_data() };
     let id = |index| EntryId::new(3, index);

@@ -434,11 +434,8 @@ impl Node {
     /// Panics if the disk refuses it.
     pub fn compact(&mut self, keep: u64) {
         let (last, data) = (self.machine.last(), self.machine.to_bytes());
-        let created = self.raw.as_ref().and_then(|raw| raw.create_snapshot(data.clone()).unwrap());
-        // The core creates none while the state machine has work. A pipelined driver then builds its own.
-        let membership = self.membership().filter(|_| last.index > self.snapshot_index()).cloned();
-        let own = membership.map(|membership| Snapshot { last, membership, data: data.into() });
-        if let Some(snapshot) = created.or(own) {
+        let Some(raw) = &self.raw else { return };
+        if let Some(snapshot) = raw.create_snapshot(last.index, data).unwrap() {
             self.disk.compact(snapshot, keep).expect("the disk takes a newer snapshot");
         }
     }

@@ -5,6 +5,7 @@ use alloc::{boxed::Box, vec::Vec};
 use super::{CHUNK_BYTES, Log, stored_entries};
 use crate::{
     entries::Entries,
+    entry::EntryKind,
     storage::{Snapshot, StorageError},
     types::LogIndex,
 };
@@ -37,6 +38,7 @@ impl Log {
         let snapshot = self.restore.take()?;
         self.applying = snapshot.last.index;
         self.last_restore = snapshot.last.index;
+        self.last_work = snapshot.last.index;
         Some(snapshot)
     }
 
@@ -91,6 +93,9 @@ impl Log {
             let Some(last) = run.last_index() else { break };
             debug_assert!(last <= applicable, "entry {last} may not be applied yet, only up to {applicable}");
             self.applying = last;
+            if let Some(command) = run.iter().rfind(|entry| entry.kind() == EntryKind::Normal) {
+                self.last_work = command.id.index;
+            }
             bytes += weight;
             entries.push(run);
         }
@@ -131,6 +136,11 @@ impl Log {
         );
         self.batches.push_back((last, bytes));
         self.applying_bytes += bytes;
+    }
+
+    /// Returns how far the log is applied if the state machine has done its work up to `index`.
+    pub(crate) fn applied_with(&self, index: LogIndex) -> LogIndex {
+        if index >= self.last_work { self.applying } else { index }
     }
 
     /// The state machine has applied everything up to `index`. Releases the memory of entries that are not needed any

@@ -14,6 +14,7 @@
 //! of these positions. If the state machine is far behind, its next entries are in storage only.
 
 mod applying;
+mod changes;
 pub(crate) mod in_memory;
 mod unstable;
 
@@ -26,7 +27,6 @@ use super::{
     entries::Entries,
     entry::{Entry, EntryKind, Proposal},
     error::NewError,
-    quorum::{ConfChange, Membership},
     storage::{HardState, RaftState, Snapshot, Storage, StorageError},
     types::{EntryId, LogIndex, Term, Tick},
 };
@@ -41,12 +41,14 @@ const CHUNK_BYTES: usize = 1 << 20;
 pub(super) struct Log {
     memory: InMemoryLog,
     writes: Unstable,
-    /// The indexes of the changes of membership, in order. Those that are applied may be missing.
+    /// The indexes of the changes of membership, in order. Those in the snapshot may be missing.
     changes: Vec<LogIndex>,
     committed: LogIndex,
     /// The last entry that a `Ready` has handed out to be applied, by itself or in a snapshot.
     applying: LogIndex,
     applied: LogIndex,
+    /// The last command or snapshot that was handed out. The entries after it give the state machine no work.
+    last_work: LogIndex,
     /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of each.
     batches: VecDeque<(LogIndex, usize)>,
     /// The size of all these batches.
@@ -94,10 +96,7 @@ impl Log {
             restore = Some(Box::new(stored.ok_or(NewError::SnapshotMissing { applied, snapshot })?));
         }
         let last = EntryId { term: storage.term(last)?, index: last };
-        let mut changes = Vec::new();
-        for_stored_changes(&*storage, applied.max(snapshot), last.index, |entry| {
-            changes.push(entry.id.index);
-        })?;
+        let changes = changes::find_stored(&*storage, snapshot, last.index)?;
         Ok(Self {
             storage,
             memory: InMemoryLog::after(last),
@@ -114,25 +113,12 @@ impl Log {
             committed: commit.max(snapshot).max(applied),
             applying: applied,
             applied,
+            last_work: applied,
             batches: VecDeque::new(),
             applying_bytes: 0,
             max_applying_bytes: config.max_applying_bytes,
             max_bytes_in_memory: config.max_log_bytes_in_memory,
         })
-    }
-
-    /// Returns the membership with which the node starts. The state machine may contain changes that are later than the
-    /// snapshot, and these are not handed out again.
-    pub(super) fn initial_membership(&self, initial: RaftState) -> Result<Membership, StorageError> {
-        let mut membership = initial.membership;
-        for_stored_changes(&*self.storage, initial.snapshot_index, self.applied, |entry| {
-            // A change that fails here had no effect when it was applied either.
-            let change = ConfChange::from_data(entry.data());
-            if let Some(Ok(next)) = change.map(|change| membership.after_committed(&change)) {
-                membership = next;
-            }
-        })?;
-        Ok(membership)
     }
 
     pub(super) fn last_id(&self) -> EntryId {
@@ -159,17 +145,6 @@ impl Log {
     /// How far the log is durable on this node.
     pub(super) fn durable(&self) -> LogIndex {
         self.writes.durable()
-    }
-
-    /// Whether a change of membership is committed and not applied yet. Then this node does not know all voters.
-    pub(super) fn has_unapplied_change(&self) -> bool {
-        self.changes.iter().any(|change| self.applied < *change && *change <= self.committed)
-    }
-
-    #[cold]
-    fn record_change(&mut self, index: LogIndex) {
-        self.changes.retain(|change| *change > self.applied);
-        self.changes.push(index);
     }
 
     /// Whether a snapshot from the leader is being written, which will replace this log.
@@ -343,16 +318,9 @@ impl Log {
         self.storage.snapshot()
     }
 
-    /// The last entry that the state machine contains, if that is certain and later than the snapshot in storage.
-    pub(super) fn next_snapshot(&self) -> Result<Option<EntryId>, StorageError> {
-        let index = self.applied;
-        if index < self.applying
-            || self.is_restoring()
-            || index <= self.storage.initial_state()?.snapshot_index
-        {
-            return Ok(None);
-        }
-        Ok(self.term(index)?.map(|term| EntryId { term, index }))
+    /// What storage has beside the entries.
+    pub(super) fn stored_state(&self) -> Result<RaftState, StorageError> {
+        self.storage.initial_state()
     }
 
     /// The size of the entries in `first..=last` that are in memory.
@@ -448,11 +416,6 @@ impl Log {
         has_advanced
     }
 
-    /// Each change of membership after this index is applied.
-    pub(super) fn latest_change(&self) -> LogIndex {
-        self.changes.last().copied().unwrap_or_default()
-    }
-
     /// Checks how the positions are related: see the picture at the beginning of this file.
     pub(super) fn check(&self) {
         let (last, base, durable) = (self.last_index(), self.memory.base(), self.durable());
@@ -535,22 +498,6 @@ fn stored_entries(
         Some(id) if id.index == first => Ok(entries.slice(first, last).prefix_of_bytes(max_bytes)),
         _ => Err(StorageError::Unavailable(first)),
     }
-}
-
-/// Calls `visit` for each change of membership that storage has after `after`, up to `last`.
-fn for_stored_changes(
-    storage: &dyn Storage,
-    after: LogIndex,
-    last: LogIndex,
-    mut visit: impl FnMut(&Entry),
-) -> Result<(), StorageError> {
-    let mut next = after.next();
-    while next <= last {
-        let entries = stored_entries(storage, next, last, CHUNK_BYTES)?;
-        entries.iter().filter(|entry| entry.is_change()).for_each(&mut visit);
-        next = entries.last_index().ok_or(StorageError::Unavailable(next))?.next();
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -22,9 +22,13 @@ pub(crate) struct Progress {
     pub(crate) next: LogIndex,
     /// How the leader sends appends to this follower at the moment.
     pub(crate) state: ProgressState,
-    /// The snapshot that was sent last, until appends continue after it. If it is lost, the leader sends the same one
-    /// again, and not a newer one. Then the transport only has to send the missing part.
+    /// The snapshot that was sent last, until appends continue after it.
     pub(crate) snapshot: Option<Arc<Snapshot>>,
+    /// Whether the transport has reported that this snapshot has not arrived completely. The leader then
+    /// sends the same one again, and not a newer one, so that the transport can send only the missing part.
+    pub(crate) is_snapshot_partial: bool,
+    /// The entry that a snapshot must contain, if the follower has ever asked for one.
+    pub(crate) wanted_snapshot: LogIndex,
     /// How often a snapshot was sent since the follower has last accepted appends, and when the next may be.
     pub(crate) snapshot_attempts: u32,
     pub(crate) next_snapshot_at: Tick,
@@ -102,6 +106,8 @@ impl Progress {
             next,
             state: ProgressState::Probe { sent: None },
             snapshot: None,
+            is_snapshot_partial: false,
+            wanted_snapshot: LogIndex::ZERO,
             snapshot_attempts: 0,
             next_snapshot_at: Tick::default(),
             awaits_storage: false,
@@ -309,8 +315,12 @@ impl Progress {
     /// Records that a snapshot was sent.
     pub(crate) fn on_snapshot_sent(&mut self, snapshot: Arc<Snapshot>, now: Tick) {
         let (last, matched) = (snapshot.last, self.matched);
-        debug_assert!(last.index > matched, "the follower has {matched}, and is sent the snapshot of {last}");
+        debug_assert!(
+            last.index >= matched,
+            "the follower has {matched}, and is sent the snapshot of {last}"
+        );
         self.snapshot = Some(snapshot);
+        self.is_snapshot_partial = false;
         // The least time from one attempt to the next doubles, from none up to 127 ticks.
         self.next_snapshot_at = now + ((1 << self.snapshot_attempts.min(7)) - 1);
         self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);

@@ -5,7 +5,7 @@ use alloc::{boxed::Box, vec, vec::Vec};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{JointConfig, MajorityConfig, Membership};
-use crate::types::NodeId;
+use crate::{entry::Entry, error::UsageError, ready::AppliedConfChange, types::NodeId};
 
 /// A change of membership, as it stands in the log.
 ///
@@ -27,10 +27,34 @@ pub struct ConfChange {
     /// who the members are. A change that a leader of raft-rs has appended does not have it.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::base"))]
     pub base: Option<Box<Membership>>,
+    /// How nodes of raft-rs see a change of a single step. Other changes are always a `ConfChangeV2`.
+    pub format: ChangeFormat,
+}
+
+/// The two protobuf messages with which raft-rs encodes a change. Many of its programs understand only one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub enum ChangeFormat {
+    /// `ConfChange`. This is the default, with the id 0.
+    V1 {
+        /// Any number. Neither library interprets it.
+        id: u64,
+    },
+    /// `ConfChangeV2`.
+    V2,
+}
+
+impl Default for ChangeFormat {
+    fn default() -> Self {
+        Self::V1 { id: 0 }
+    }
 }
 
 /// Set in the first byte of an encoded change if it has a [`base`](ConfChange::base).
 const HAS_BASE: u8 = 0x80;
+/// These stand in place of the transition if a change of a single step does not have the default format.
+const SINGLE_V2: u8 = 3;
+const SINGLE_WITH_ID: u8 = 4;
 
 /// How a change leads from the old membership to the new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,11 +63,11 @@ pub enum Transition {
     /// A single step takes effect at once. Several steps go through a joint configuration, which the leader leaves by
     /// itself.
     #[default]
-    Auto,
+    Auto = 0,
     /// Always through a joint configuration, which the leader leaves by itself.
-    Implicit,
+    Implicit = 1,
     /// Always through a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is proposed.
-    Explicit,
+    Explicit = 2,
 }
 
 /// One step of a change.
@@ -110,17 +134,27 @@ impl ConfChange {
         self.transition != Transition::Auto || self.steps.len() > 1
     }
 
-    /// Encodes the change as the data of an entry: the transition, the number of steps, the kind and the node of each
-    /// step, the base if there is one, and then the context.
+    /// The step of a change that needs no joint configuration.
+    pub(crate) fn single_step(&self) -> Option<ChangeStep> {
+        if self.is_joint() { None } else { self.steps.first().copied() }
+    }
+
+    /// Encodes the change as the data of an entry: the transition or the format, the number of steps, the
+    /// kind and the node of each step, the base if there is one, and then the context.
+    ///
+    /// This is not the encoding of raft-rs. `wire::decode_entry` converts an entry of that library.
     #[must_use]
     pub fn to_data(&self) -> Bytes {
-        let mut data = BytesMut::with_capacity(5 + 9 * self.steps.len() + self.context.len());
-        let transition = match self.transition {
-            Transition::Auto => 0,
-            Transition::Implicit => 1,
-            Transition::Explicit => 2,
-        };
-        data.put_u8(if self.base.is_some() { transition | HAS_BASE } else { transition });
+        let mut data = BytesMut::new();
+        let has_base = if self.base.is_some() { HAS_BASE } else { 0 };
+        match (self.single_step(), self.format) {
+            (Some(_), ChangeFormat::V2) => data.put_u8(SINGLE_V2 | has_base),
+            (Some(_), ChangeFormat::V1 { id: id @ 1.. }) => {
+                data.put_u8(SINGLE_WITH_ID | has_base);
+                data.put_u64(id);
+            }
+            _ => data.put_u8(self.transition as u8 | has_base),
+        }
         data.put_u32(u32::try_from(self.steps.len()).unwrap_or(u32::MAX));
         for step in &self.steps {
             let (kind, node) = match step {
@@ -135,36 +169,40 @@ impl ConfChange {
             put_membership(&mut data, base);
         }
         data.put_slice(&self.context);
-        let data = data.freeze();
-        debug_assert!(Self::from_data(&data).as_ref() == Some(self), "{self:?} is decoded as another change");
-        data
+        data.freeze()
     }
 
     /// Decodes a change. `None` if `data` contains something else.
     #[must_use]
-    pub fn from_data(data: &Bytes) -> Option<Self> {
-        let mut data = data.clone();
+    pub fn from_data(encoded: &Bytes) -> Option<Self> {
+        let mut data = encoded.clone();
         let first = data.try_get_u8().ok()?;
-        let transition = match first & !HAS_BASE {
-            0 => Transition::Auto,
-            1 => Transition::Implicit,
-            2 => Transition::Explicit,
+        let mut change = Self::default();
+        match first & !HAS_BASE {
+            0 => {}
+            1 => change.transition = Transition::Implicit,
+            2 => change.transition = Transition::Explicit,
+            SINGLE_V2 => change.format = ChangeFormat::V2,
+            SINGLE_WITH_ID => change.format = ChangeFormat::V1 { id: data.try_get_u64().ok()? },
             _ => return None,
-        };
+        }
         let count = data.try_get_u32().ok()?;
-        let mut steps = Vec::new();
         for _ in 0..count {
             let kind = data.try_get_u8().ok()?;
             let node = NodeId(data.try_get_u64().ok()?);
-            steps.push(match kind {
+            change.steps.push(match kind {
                 0 => ChangeStep::AddVoter(node),
                 1 => ChangeStep::Remove(node),
                 2 => ChangeStep::AddLearner(node),
                 _ => return None,
             });
         }
-        let base = if first & HAS_BASE == 0 { None } else { Some(Box::new(take_membership(&mut data)?)) };
-        Some(Self { transition, steps, context: data, base })
+        if first & HAS_BASE != 0 {
+            change.base = Some(Box::new(take_membership(&mut data)?));
+        }
+        change.context = data;
+        // Each change has only one encoding, so that its entry is the same on all nodes.
+        (change.to_data() == encoded).then_some(change)
     }
 }
 
@@ -183,11 +221,10 @@ fn take_membership(data: &mut Bytes) -> Option<Membership> {
         let count = data.try_get_u32().ok()?;
         (0..count).map(|_| data.try_get_u64().ok().map(NodeId)).collect()
     };
-    // Voters are encoded in ascending order, each of them once.
-    let mut majority = || nodes().filter(|ids| ids.is_sorted_by(|a, b| a < b)).map(MajorityConfig::new);
+    let mut majority = || nodes().map(MajorityConfig::new);
     let voters = JointConfig { incoming: majority()?, outgoing: majority()? };
     let (learners, learners_next) = (nodes()?, nodes()?);
-    let auto_leave = data.try_get_u8().ok().filter(|byte| *byte <= 1)? == 1;
+    let auto_leave = data.try_get_u8().ok()? == 1;
     Some(Membership { voters, learners, learners_next, auto_leave })
 }
 
@@ -206,16 +243,24 @@ impl Membership {
         self.after_steps(change)
     }
 
-    /// The same for a committed change. It may come from a leader of another library, which allows more.
+    /// Applies the committed change in `entry`. It may come from a leader of raft-rs, which allows more.
     ///
-    /// If the change has a base, that counts instead of this membership. The two differ only on a node that was not
-    /// started with the initial members.
-    pub(crate) fn after_committed(&self, change: &ConfChange) -> Result<Self, ChangeError> {
-        change.base.as_deref().unwrap_or(self).after_steps(change)
+    /// If the change has a base, that counts instead of this membership. The two differ only on a node that
+    /// was not started with the initial members.
+    pub(crate) fn after_committed(&self, entry: &Entry) -> Result<AppliedConfChange, UsageError> {
+        let id = entry.id;
+        let change = ConfChange::from_data(entry.data()).ok_or(UsageError::UnreadableChange { id })?;
+        let base = change.base.as_deref().unwrap_or(self);
+        // Such voters may have elected a leader of their own. Its entries can have the same ids as those of
+        // the cluster, so no comparison of the logs would show them.
+        if self.is_known() && self.voters.is_quorum(|voter| !base.contains(voter)) {
+            return Err(UsageError::OtherCluster { id });
+        }
+        Ok(AppliedConfChange { id, result: base.after_steps(&change), change })
     }
 
     fn after_steps(&self, change: &ConfChange) -> Result<Self, ChangeError> {
-        if self.voters.incoming.nodes().is_empty() {
+        if !self.is_known() {
             return Err(ChangeError::NotBootstrapped);
         }
         if change.is_leave() {

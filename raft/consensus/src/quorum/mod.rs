@@ -8,7 +8,7 @@ mod change;
 mod joint;
 mod voters;
 
-pub use change::{ChangeError, ChangeStep, ConfChange, Transition};
+pub use change::{ChangeError, ChangeFormat, ChangeStep, ConfChange, Transition};
 pub use joint::JointConfig;
 pub use voters::MajorityConfig;
 pub(crate) use voters::VoteResult;
@@ -41,6 +41,11 @@ impl Membership {
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Self {
         let incoming = MajorityConfig::new(voters.into_iter().collect());
         Self { voters: JointConfig { incoming, outgoing: MajorityConfig::default() }, ..Self::default() }
+    }
+
+    /// Whether there are any voters. A node that joins with empty storage knows none at first.
+    pub(crate) fn is_known(&self) -> bool {
+        !self.voters.incoming.nodes().is_empty()
     }
 
     /// Whether `node` is a voter or a learner.

@@ -14,20 +14,19 @@
 
 use alloc::boxed::Box;
 
-use bytes::Bytes;
-use slog::{debug, error, info, warn};
+use slog::{debug, error, info};
 
 use super::{
     Raft,
     role::{Leader, Role},
 };
 use crate::{
-    entry::{Entry, EntryKind, Proposal},
-    error::ConfChangeError,
+    entry::{Context, Entry, EntryKind, Proposal},
+    error::{ConfChangeError, StepError, UsageError},
     progress::Progress,
     quorum::{ChangeError, ConfChange, Membership},
     ready::AppliedConfChange,
-    types::{EntryId, LogIndex, NodeId},
+    types::{EntryId, LogIndex, NodeId, Term},
 };
 
 impl Raft {
@@ -53,10 +52,14 @@ impl Raft {
     }
 
     /// Proposes a change on the leader.
-    pub(crate) fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
+    pub(crate) fn propose_conf_change(
+        &mut self,
+        context: Context,
+        change: &ConfChange,
+    ) -> Result<EntryId, ConfChangeError> {
         self.check_conf_change()?;
         self.membership.after(change)?;
-        let id = self.append_change(change.clone());
+        let id = self.append_change(context, change.clone());
         // Two changes that are not applied could be decided by majorities that have no node in common.
         debug_assert!(
             self.is_changing_membership(),
@@ -66,9 +69,9 @@ impl Raft {
     }
 
     /// Appends a change together with the membership to which it applies, for nodes that join with empty storage.
-    fn append_change(&mut self, change: ConfChange) -> EntryId {
+    fn append_change(&mut self, context: Context, change: ConfChange) -> EntryId {
         let change = ConfChange { base: Some(Box::new(self.membership.clone())), ..change };
-        self.append_own(EntryKind::ConfChange, change.to_data())
+        self.append_own(Proposal { kind: EntryKind::ConfChange, context, data: change.to_data() })
     }
 
     /// Handles a change that a follower of another library has forwarded. Followers of this library refuse changes
@@ -78,7 +81,7 @@ impl Raft {
             self.ignore(from, "propose", "it is no change of membership");
             return;
         };
-        if let Err(error) = self.propose_conf_change(&change) {
+        if let Err(error) = self.propose_conf_change(proposal.context.clone(), &change) {
             debug!(self.logger, "{error} -> refuse a change from {from}");
         }
     }
@@ -94,20 +97,27 @@ impl Raft {
         self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
     }
 
-    /// Puts the committed change in `entry` in effect. This is called for each change, in the order of the log. Returns `None`
-    /// if the entry contains no change.
-    pub(crate) fn apply_conf_change(&mut self, entry: &Entry) -> Option<AppliedConfChange> {
+    /// Refuses the leader of `term` if this node is a cluster of its own, so that it cannot have that leader.
+    pub(crate) fn require_same_cluster(&self, leader: NodeId, term: Term) -> Result<(), StepError> {
+        let is_alone =
+            self.vote == Some(self.id) && self.membership.voters.is_quorum(|voter| voter == self.id);
+        if !is_alone || self.log.latest_change() > self.log.applying() || self.log.is_restoring() {
+            return Ok(());
+        }
+        // A former voter may have led up to the current term.
+        let was_always_alone =
+            self.log.latest_change().max(self.log.stored_state()?.snapshot_index) == LogIndex::ZERO;
+        if term > self.term || was_always_alone {
+            return Err(StepError::OtherCluster { from: leader });
+        }
+        Ok(())
+    }
+
+    /// Puts the committed change in `entry` in effect. This is called for each change, in their order.
+    pub(crate) fn apply_conf_change(&mut self, entry: &Entry) -> Result<AppliedConfChange, UsageError> {
         debug_assert!(!self.log.is_restoring(), "{} would replace the membership of a snapshot", entry.id);
-        let Some(change) = ConfChange::from_data(entry.data()) else {
-            warn!(
-                self.logger,
-                "entry {} should contain a change of membership, and does not -> ignore it; run the same version on all nodes",
-                entry.id
-            );
-            return None;
-        };
-        let result = self.membership.after_committed(&change);
-        match &result {
+        let applied = self.membership.after_committed(entry)?;
+        match &applied.result {
             Ok(membership) => {
                 debug!(self.logger, "a change of membership is committed -> put it in force"; "membership" => %membership);
                 self.put_in_effect(membership.clone(), entry.id.index);
@@ -119,7 +129,7 @@ impl Raft {
             ),
             Err(_) => {}
         }
-        Some(AppliedConfChange { id: entry.id, change, result })
+        Ok(applied)
     }
 
     /// Creates the progress of new members, and removes that of former ones.
@@ -159,7 +169,7 @@ impl Raft {
             return;
         }
         self.settled = self.settled().min(change.previous());
-        let by = self.append_own(EntryKind::Noop, Bytes::new()).index;
+        let by = self.append_own(Proposal::NOOP).index;
         if let Role::Leader(leader) = &mut self.role {
             leader.settling = Some(by);
         }
@@ -183,6 +193,7 @@ impl Raft {
         if !self.membership.voters.contains(self.id) {
             info!(self.logger, # "election", "no longer a voter, and the new voters know it -> step down");
             self.announce_commit();
+            self.name_successor();
             self.become_follower(self.term, None);
         }
     }
@@ -200,7 +211,7 @@ impl Raft {
             && self.log.committed() >= leader.first_of_term;
         if is_due {
             debug!(self.logger, "the joint configuration is in force -> leave it");
-            self.append_change(ConfChange::leave_joint());
+            self.append_change(Context::NONE, ConfChange::leave_joint());
         }
         is_due
     }

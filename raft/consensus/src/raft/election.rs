@@ -180,9 +180,8 @@ impl Raft {
     /// A voter that was added recently knows that the entry which has added it is committed, and this node has not
     /// applied that entry yet. A node that was removed, or never was a member, knows no such entry.
     pub(crate) fn is_known_non_member(&self, candidate: NodeId, committed: Option<EntryId>) -> bool {
-        let is_bootstrapped = !self.membership.voters.incoming.nodes().is_empty();
         let knows_more = committed.is_some_and(|committed| committed.index > self.log.applied());
-        is_bootstrapped && !knows_more && !self.membership.contains(candidate)
+        self.membership.is_known() && !knows_more && !self.membership.contains(candidate)
     }
 
     fn other_voters(&self) -> Vec<NodeId> {

@@ -93,6 +93,20 @@ impl Raft {
         }
     }
 
+    /// Thesis §4.2.2: tells the voter with the longest log to campaign, before a removed leader steps down.
+    /// If that fails, the election timeouts apply as usual.
+    pub(crate) fn name_successor(&mut self) {
+        let Role::Leader(leader) = &self.role else { return };
+        let committed = self.log.committed();
+        let voters = leader.progress.iter().filter(|(node, _)| self.membership.voters.contains(*node));
+        // The entries that are on their way arrive before this message.
+        if let Some((to, _)) =
+            voters.max_by_key(|(_, progress)| (progress.matched >= committed, progress.next))
+        {
+            self.send(to, Message::TimeoutNow);
+        }
+    }
+
     /// The leader tells this node to start an election now.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         match self.campaign_for_transfer() {

@@ -25,7 +25,7 @@ use slog::{debug, info, warn};
 use super::Raft;
 use crate::{
     entries::Entries,
-    entry::{EntryKind, ForwardId, Proposal},
+    entry::{ForwardId, Proposal},
     error::StepError,
     message::Message,
     types::{EntryId, LogIndex, NodeId, Term, Tick},
@@ -173,8 +173,7 @@ impl Raft {
         );
         // The marker would overtake them, and the leader would drop them without an answer.
         self.forwards.refuse_unsent();
-        let mut proposals =
-            vec![Proposal { kind: EntryKind::Noop, ..Proposal::command(bytes::Bytes::new()) }];
+        let mut proposals = vec![Proposal::NOOP];
         lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));
         self.send(leader, Message::Propose { proposals });
     }

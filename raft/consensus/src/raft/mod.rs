@@ -118,7 +118,8 @@ impl Raft {
             id: config.id,
             term,
             vote,
-            membership: log.initial_membership(initial)?,
+            // The changes that the state machine contains are not handed out again.
+            membership: log.membership_at::<NewError>(config.applied, initial)?,
             log,
             settled: LogIndex::ZERO,
             matched_prefix: MatchedPrefix::default(),

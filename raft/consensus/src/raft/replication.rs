@@ -478,7 +478,7 @@ fn next_append(
             batch => batch?,
         };
     }
-    let Some(batch) = latest else { return snapshot_for(progress, log, now) };
+    let Some(batch) = latest else { return snapshot_for(progress, progress.matched.next(), log, now) };
     debug_assert!(batch.previous.index == index, "entry {} is sent, and not the next one", batch.previous);
     progress.on_append_sent(batch.last, batch.bytes);
     let commit = log.committed();

@@ -228,12 +228,7 @@ impl Raft {
     pub(crate) fn become_leader(&mut self) {
         debug_assert!(matches!(self.role, Role::Candidate(_)), "a {} was elected", self.role.kind());
         // A node that has not applied a committed change of membership counts the votes of the wrong voters.
-        let (change, applied, committed) =
-            (self.log.latest_change(), self.log.applied(), self.log.committed());
-        debug_assert!(
-            change <= applied || change > committed,
-            "the change at {change} is committed, and only {applied} is applied"
-        );
+        debug_assert!(!self.log.has_unapplied_change(), "a committed change is not in effect");
         self.leave_role();
         let last = self.log.last_id();
         let next = last.index.next();

@@ -5,7 +5,7 @@
 
 use alloc::{boxed::Box, sync::Arc};
 
-use slog::debug;
+use slog::{debug, info};
 
 use super::{Raft, role::Leader};
 use crate::{
@@ -13,14 +13,15 @@ use crate::{
     error::StepError,
     log::Log,
     message::Message,
-    progress::{Progress, SnapshotStatus},
+    progress::{Progress, ProgressState, SnapshotStatus},
     storage::{Snapshot, StorageError},
     types::{LogIndex, NodeId, Term, Tick},
 };
 
-/// Returns the snapshot for a follower whose next entry is compacted. `None` if the follower has to wait.
+/// Returns the snapshot for a follower, if it contains the entry `needed`. `None` if the follower must wait.
 pub(crate) fn snapshot_for(
     progress: &mut Progress,
+    needed: LogIndex,
     log: &Log,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
@@ -31,12 +32,15 @@ pub(crate) fn snapshot_for(
     if !progress.recent_active || now < progress.next_snapshot_at {
         return Ok(None);
     }
-    // If the last snapshot did not arrive, send the same one again as long as the log continues after it. The transport
-    // then sends only the missing part.
+    // If the last snapshot did not arrive, send the same one again as long as the log continues after it.
+    // Otherwise the follower may have ignored it: raft-rs does so if it is no member in the snapshot.
     progress.forget_outdated_snapshot(log.first_index()?);
-    let helps = |last: LogIndex| last > progress.matched && last <= log.last_index();
-    let stored = || log.snapshot_for_follower().map(|snapshot| snapshot.map(Arc::new));
-    match progress.snapshot.take().map_or_else(stored, |snapshot| Ok(Some(snapshot))) {
+    let helps = |last: LogIndex| last >= needed && last <= log.last_index();
+    let snapshot = match progress.snapshot.take() {
+        Some(snapshot) if progress.is_snapshot_partial => Ok(Some(snapshot)),
+        _ => log.snapshot_for_follower().map(|snapshot| snapshot.map(Arc::new)),
+    };
+    match snapshot {
         Ok(Some(snapshot)) if helps(snapshot.last.index) => {
             let message = Message::SnapshotRequest { snapshot: Box::new(Snapshot::clone(&snapshot)) };
             progress.on_snapshot_sent(snapshot, now);
@@ -58,6 +62,32 @@ pub(crate) fn forget_outdated_snapshots(leader: &mut Leader, log: &Log) {
 }
 
 impl Raft {
+    /// Handles the request of a follower of raft-rs. It repeats this after each heartbeat.
+    pub(crate) fn on_snapshot_wanted(&mut self, from: NodeId, index: LogIndex) -> Result<(), StepError> {
+        let Some(progress) = self.role.progress_mut(from) else { return Ok(()) };
+        progress.recent_active = true;
+        // The follower acknowledges no later entry while it waits, so in that case the request is late.
+        if progress.matched > index || matches!(progress.state, ProgressState::Snapshot { .. }) {
+            return Ok(());
+        }
+        if index > progress.wanted_snapshot {
+            progress.wanted_snapshot = index;
+            info!(self.logger, "{from} accepts no entries until it gets a snapshot with entry {index}");
+        }
+        if let Some(message) = snapshot_for(progress, index, &self.log, self.now)? {
+            self.send(from, message);
+        }
+        Ok(())
+    }
+
+    /// Whether a follower has asked for a later snapshot than the stored one, and it can be created now.
+    pub(crate) fn is_snapshot_wanted(&self) -> bool {
+        let Some(leader) = self.role.as_leader() else { return false };
+        let Ok(stored) = self.log.stored_state() else { return false };
+        let possible = stored.snapshot_index.next()..=self.log.applied();
+        leader.progress.iter().any(|(_, progress)| possible.contains(&progress.wanted_snapshot))
+    }
+
     /// Handles a snapshot, which the leader sends because it no longer has the entries that this node needs.
     pub(crate) fn on_snapshot_request(
         &mut self,
@@ -74,7 +104,7 @@ impl Raft {
         if !exists || last.term > self.term || last.index > LogIndex::LAST {
             return Err(StepError::MalformedSnapshot { from: leader, last, term: self.term });
         }
-        if snapshot.membership.voters.incoming.nodes().is_empty() {
+        if !snapshot.membership.is_known() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
         // A later snapshot does not show which entries it contains, so only an append can end a known divergence.
@@ -115,6 +145,7 @@ impl Raft {
     pub(crate) fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
         let now = self.now;
         if let Some(progress) = self.role.progress_mut(node) {
+            progress.is_snapshot_partial = status != SnapshotStatus::Finish;
             progress.on_snapshot_status(status, now);
         }
     }

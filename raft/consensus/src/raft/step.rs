@@ -30,6 +30,9 @@ impl Raft {
             self.on_read_index(from, term, token);
             return Ok(());
         }
+        if !self.follows(from) && message.shows_leader() {
+            self.require_same_cluster(from, term)?;
+        }
         if term < self.term {
             self.answer_older_term(from, term, &message);
             // Pre-votes do not raise a voter's term, so it may never be able to tell its commit index in this one.
@@ -142,6 +145,7 @@ impl Raft {
             | Message::AppendRejected { .. }
             | Message::VerifyMatch { .. }
             | Message::EntriesLost { .. }
+            | Message::SnapshotWanted { .. }
             | Message::HeartbeatResponse { .. }
             | Message::CommitNotice { .. }
             | Message::Propose { .. }
@@ -196,6 +200,7 @@ impl Raft {
                 return self.on_append_rejected(from, rejected, hint);
             }
             (Message::EntriesLost { hint, losses }, Leader) => return self.on_entries_lost(from, hint, losses),
+            (Message::SnapshotWanted { index }, Leader) => return self.on_snapshot_wanted(from, index),
             (Message::HeartbeatResponse { echo, .. }, Leader) => self.on_heartbeat_response(from, &echo),
 
             (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
@@ -214,7 +219,7 @@ impl Raft {
             | (Message::AppendAccepted { .. }, Follower | PreCandidate | Candidate)
             | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
             | (Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
-            | (Message::TransferRequest, Follower | PreCandidate | Candidate)
+            | (Message::TransferRequest | Message::SnapshotWanted { .. }, Follower | PreCandidate | Candidate)
             | (Message::ProposeAccepted { .. } | Message::ProposeRefused { .. }, Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
             // These were handled or refused by `step` already.

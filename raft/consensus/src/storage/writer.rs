@@ -10,7 +10,7 @@ use crate::ready::Ready;
 /// A writer and the [`Storage`] of the core are two handles to the same log: the core reads what the writer has
 /// written.
 ///
-/// If you implement these traits, test them with the module `conformance` of the crate `quorate-simulator`. It checks their
+/// If you implement these traits, test them with the module `conformance`, behind the feature of that name. It checks their
 /// documentation, except for what a power failure leaves behind.
 pub trait StorageWriter: Send {
     /// The read side of the same log.

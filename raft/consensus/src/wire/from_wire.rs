@@ -7,8 +7,9 @@ use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
 use crate::{
-    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, JointConfig, LogIndex,
-    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition, codec::validate,
+    ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, JointConfig,
+    LogIndex, MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition,
+    codec::validate,
 };
 
 pub(super) fn envelope(wire: proto::Message) -> Result<Envelope, WireError> {
@@ -36,6 +37,9 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::Append => {
             let entries: Result<Vec<_>, _> = wire.entries.into_iter().map(entry).collect();
             Message::AppendRequest { previous: id, entries: Entries::try_from(entries?)?, commit }
+        }
+        Type::AppendResponse if wire.request_snapshot > 0 => {
+            Message::SnapshotWanted { index: LogIndex(wire.request_snapshot) }
         }
         Type::AppendResponse if wire.reject => {
             Message::AppendRejected { rejected: index, hint: EntryId::new(wire.log_term, wire.reject_hint) }
@@ -69,18 +73,10 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
 
 pub(super) fn entry(wire: proto::Entry) -> Result<Entry, WireError> {
     let id = EntryId::new(wire.term, wire.index);
-    Ok(content(wire)?.into_entry(id))
+    Ok(proposal(wire)?.into_entry(id))
 }
 
 fn proposal(wire: proto::Entry) -> Result<Proposal, WireError> {
-    let (is_noop, proposal) = (wire.is_noop, content(wire)?);
-    // An entry without data is the no-op entry of a new leader only if a leader has created it. In a proposal, it is an
-    // empty command unless it is marked.
-    let kind = if proposal.kind == EntryKind::Noop && !is_noop { EntryKind::Normal } else { proposal.kind };
-    Ok(Proposal { kind, ..proposal })
-}
-
-fn content(wire: proto::Entry) -> Result<Proposal, WireError> {
     let unknown = |_| WireError::UnknownEntryType(wire.entry_type);
     let (kind, data) = match proto::EntryType::try_from(wire.entry_type).map_err(unknown)? {
         proto::EntryType::Normal if wire.is_noop || (wire.data.is_empty() && wire.context.is_empty()) => {
@@ -90,7 +86,7 @@ fn content(wire: proto::Entry) -> Result<Proposal, WireError> {
         proto::EntryType::ConfChange => (EntryKind::ConfChange, single_change(wire.data)?.to_data()),
         proto::EntryType::ConfChangeV2 => (EntryKind::ConfChange, change(wire.data)?.to_data()),
     };
-    let has_mark = kind == EntryKind::Normal && data.is_empty() && wire.context.iter().all(|byte| *byte == 0);
+    let has_mark = kind == EntryKind::Normal && data.is_empty() && wire.context.starts_with(EMPTY_COMMAND);
     let context =
         Context::new(if has_mark { wire.context.slice(EMPTY_COMMAND.len()..) } else { wire.context });
     Ok(Proposal { kind, context, data })
@@ -99,7 +95,8 @@ fn content(wire: proto::Entry) -> Result<Proposal, WireError> {
 fn single_change(data: Bytes) -> Result<ConfChange, WireError> {
     let wire = proto::ConfChange::decode(data)?;
     let step = step(wire.change_type, wire.node_id)?;
-    Ok(ConfChange { context: wire.context, ..ConfChange::single(step) })
+    let format = ChangeFormat::V1 { id: wire.id };
+    Ok(ConfChange { context: wire.context, base: base(wire.base)?, format, ..ConfChange::single(step) })
 }
 
 fn change(data: Bytes) -> Result<ConfChange, WireError> {
@@ -112,8 +109,12 @@ fn change(data: Bytes) -> Result<ConfChange, WireError> {
         Wire::Explicit => Transition::Explicit,
     };
     let steps: Result<_, _> = wire.changes.iter().map(|c| step(c.change_type, c.node_id)).collect();
-    let base = wire.base.map(|base| validate::with_voter(membership(base))).transpose()?;
-    Ok(ConfChange { transition, steps: steps?, context: wire.context, base: base.map(Box::new) })
+    let base = base(wire.base)?;
+    Ok(ConfChange { transition, steps: steps?, context: wire.context, base, format: ChangeFormat::V2 })
+}
+
+fn base(wire: Option<proto::ConfState>) -> Result<Option<Box<Membership>>, WireError> {
+    wire.map(|base| validate::with_voter(membership(base)).map(Box::new)).transpose()
 }
 
 fn step(change_type: i32, node: u64) -> Result<ChangeStep, WireError> {

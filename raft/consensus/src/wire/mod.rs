@@ -41,8 +41,8 @@ const COMMIT_NOTICE: &[u8] = b"\0commit notice";
 const VERIFY_MATCH: &[u8] = b"\0verify match";
 /// Marks the vote request of a candidate to which the leader is transferring leadership, as in raft-rs.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
-/// Marks an empty command. It is put before a context that is empty or has only zeros, so no context is mistaken for it.
-const EMPTY_COMMAND: &[u8] = b"\0";
+/// Marks an empty command. It is put before a context that is empty, or that begins with this mark.
+const EMPTY_COMMAND: &[u8] = b"\0empty command";
 
 /// Appends the encoded envelope to `buffer`.
 ///

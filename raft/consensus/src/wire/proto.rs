@@ -47,12 +47,16 @@ pub(super) enum EntryType {
 /// The data of an entry that changes the membership by one node.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ConfChange {
+    #[prost(uint64, tag = "1")]
+    pub(super) id: u64,
     #[prost(enumeration = "ConfChangeType", tag = "2")]
     pub(super) change_type: i32,
     #[prost(uint64, tag = "3")]
     pub(super) node_id: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub(super) context: Bytes,
+    #[prost(message, optional, tag = "100")]
+    pub(super) base: Option<ConfState>,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -173,6 +177,8 @@ pub(super) struct Message {
     pub(super) reject_hint: u64,
     #[prost(bytes = "bytes", tag = "12")]
     pub(super) context: Bytes,
+    #[prost(uint64, tag = "13")]
+    pub(super) request_snapshot: u64,
     #[prost(uint64, tag = "15")]
     pub(super) commit_term: u64,
     #[prost(int64, tag = "16")]

@@ -7,8 +7,8 @@ use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, proto};
 use crate::{
-    ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message, NodeId,
-    Proposal, Snapshot, Transition,
+    ChangeFormat, ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message,
+    NodeId, Proposal, Snapshot, Transition,
 };
 
 pub(super) fn envelope(envelope: &Envelope) -> proto::Message {
@@ -70,6 +70,9 @@ fn body(message: &Message) -> proto::Message {
             context: packed(sequences),
             ..of_type(Type::Propose)
         },
+        Message::SnapshotWanted { index } => {
+            proto::Message { reject: true, request_snapshot: index.0, ..of_type(Type::AppendResponse) }
+        }
         Message::TransferRequest => of_type(Type::TransferLeader),
         Message::TimeoutNow => of_type(Type::TimeoutNow),
         Message::ReadIndex { token } => {
@@ -131,24 +134,27 @@ pub(super) fn entry(entry: &Entry) -> proto::Entry {
 }
 
 fn proposal(proposal: &Proposal) -> proto::Entry {
-    let Proposal { kind, context, data } = proposal;
-    proto::Entry { is_noop: *kind == EntryKind::Noop, ..proposed(*kind, context.bytes(), data) }
+    proposed(proposal.kind, proposal.context.bytes(), &proposal.data)
 }
 
 fn proposed(kind: EntryKind, context: Bytes, data: &Bytes) -> proto::Entry {
     let (entry_type, data) = match kind {
         EntryKind::Normal | EntryKind::Noop => (proto::EntryType::Normal, data.clone()),
-        EntryKind::ConfChange => (proto::EntryType::ConfChangeV2, conf_change(data)),
+        EntryKind::ConfChange => conf_change(data),
     };
     let is_noop = kind == EntryKind::Noop && !(data.is_empty() && context.is_empty());
-    let needs_mark = kind == EntryKind::Normal && data.is_empty() && context.iter().all(|byte| *byte == 0);
+    let needs_mark = kind == EntryKind::Normal
+        && data.is_empty()
+        && (context.is_empty() || context.starts_with(EMPTY_COMMAND));
     let context = if needs_mark { [EMPTY_COMMAND, &context].concat().into() } else { context };
     proto::Entry { entry_type: entry_type.into(), data, context, is_noop, ..proto::Entry::default() }
 }
 
-fn conf_change(data: &Bytes) -> Bytes {
+fn conf_change(data: &Bytes) -> (proto::EntryType, Bytes) {
     // If this is not a valid change, send it as it is. The receiver will refuse it.
-    let Some(change) = ConfChange::from_data(data) else { return data.clone() };
+    let Some(change) = ConfChange::from_data(data) else {
+        return (proto::EntryType::ConfChangeV2, data.clone());
+    };
     let single = |step: &ChangeStep| {
         let (change_type, node) = match step {
             ChangeStep::AddVoter(node) => (proto::ConfChangeType::AddVoter, node),
@@ -157,15 +163,20 @@ fn conf_change(data: &Bytes) -> Bytes {
         };
         proto::ConfChangeSingle { change_type: change_type.into(), node_id: node.0 }
     };
+    let base = change.base.as_deref().map(conf_state);
+    if let (Some(step), ChangeFormat::V1 { id }) = (change.single_step(), change.format) {
+        let proto::ConfChangeSingle { change_type, node_id } = single(&step);
+        let wire = proto::ConfChange { id, change_type, node_id, context: change.context, base };
+        return (proto::EntryType::ConfChange, wire.encode_to_vec().into());
+    }
     let transition = match change.transition {
         Transition::Auto => proto::ConfChangeTransition::Auto,
         Transition::Implicit => proto::ConfChangeTransition::Implicit,
         Transition::Explicit => proto::ConfChangeTransition::Explicit,
     };
     let changes = change.steps.iter().map(single).collect();
-    let base = change.base.as_deref().map(conf_state);
     let wire = proto::ConfChangeV2 { transition: transition.into(), changes, context: change.context, base };
-    Bytes::from(wire.encode_to_vec())
+    (proto::EntryType::ConfChangeV2, wire.encode_to_vec().into())
 }
 
 fn carrying(token: &Bytes) -> proto::Entry {

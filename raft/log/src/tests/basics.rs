@@ -269,3 +269,16 @@ fn members_that_could_not_be_read_back_are_refused() {
         log.group(GroupId::DEFAULT, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
     assert!(error.to_string().contains("no valid members"), "{error}");
 }
+
+#[test]
+fn log_on_disk_conforms() {
+    let directory = directory();
+    let open = |place: &str, initial_members| {
+        let log = open_log(&directory.path().join(place));
+        let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
+        // A new group becomes durable with its first write.
+        storage.sync().unwrap();
+        storage
+    };
+    quorate_consensus::conformance::check_durable(open).unwrap();
+}

@@ -101,11 +101,13 @@ fn removed_replica_cannot_be_reopened() {
 }
 
 #[test]
-fn a_later_replica_takes_the_place_of_an_earlier_one() {
+fn later_replica_takes_the_place_of_a_removed_one() {
     let directory = directory();
     let log = open_log(directory.path());
     group(&log, 4).write(&ready_of(run(1, 1, 3))).unwrap();
     let later = NodeId(1 << 32 | 1);
+    assert_eq!(log.replica(GroupId(4)).unwrap(), Some(NodeId(1)));
+    log.remove_group(GroupId(4), NodeId(1)).unwrap();
     let mut storage = log.group(GroupId(4), later, initial_members()).unwrap();
     assert_eq!(held(&storage), "nothing after 0");
     storage.write(&ready_of(run(2, 1, 1))).unwrap();
@@ -122,9 +124,9 @@ fn the_log_of_another_server_is_left_as_it_is() {
     let log = open_log(directory.path());
     for id in [0, 4] {
         group(&log, id).write(&ready_of(run(1, 1, 3))).unwrap();
-        for other in [NodeId(2), NodeId(1 << 32 | 2)] {
+        for other in [NodeId(2), NodeId(1 << 32 | 2), NodeId(2 << 32 | 1)] {
             let error = log.group(GroupId(id), other, initial_members()).err().unwrap();
-            assert!(matches!(error, OpenError::OtherServer { .. }), "{error}");
+            assert!(matches!(error, OpenError::OtherReplica { .. }), "{error}");
             assert!(log.remove_group(GroupId(id), other).is_err());
         }
         assert_eq!(held(&group(&log, id)), "1@1 2@1 3@1");

@@ -109,7 +109,7 @@ fn restart_with_empty_state_restores_the_snapshot_and_skips_its_entries() {
     node.run();
     node.raw.propose_all(["a", "b", "c"].map(Bytes::from).into()).unwrap();
     node.run();
-    let snapshot = node.raw.create_snapshot("abc").unwrap().unwrap();
+    let snapshot = node.raw.create_snapshot(node.raw.applied(), "abc").unwrap().unwrap();
     let last = snapshot.last;
     node.storage.compact(snapshot, 2).unwrap();
     node.raw.propose("d").unwrap();

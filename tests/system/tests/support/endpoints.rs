@@ -122,7 +122,7 @@ impl Endpoint {
     /// Returns the replica of another group, which uses the same connections.
     pub(crate) fn replica(&self, group: GroupId, replica: u64) -> Self {
         let recorder = Recorder::default();
-        self.transport.attach_group(group, NodeId(replica), recorder.clone());
+        self.transport.attach_group(group, NodeId(replica), recorder.clone()).unwrap();
         Self { transport: self.transport.clone(), group, recorder }
     }
 

@@ -408,7 +408,7 @@ impl Nodes {
             return site.run(move |Site { host, transport, .. }| {
                 let node =
                     host.start(config, options, state, disk, transport.sender_of(group), logger).unwrap();
-                transport.attach_group(group, id, node.handle());
+                transport.attach_group(group, id, node.handle()).unwrap();
                 node
             });
         }

@@ -27,7 +27,11 @@ impl Raft {
     /// Appends a client's proposal if this node leads, and forwards it to the leader otherwise.
     pub(crate) fn propose(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
         self.require_size(proposal.size())?;
-        if self.is_leader() { self.append_proposal(proposal) } else { self.forward_to_leader(vec![proposal]) }
+        if self.is_leader() {
+            self.append_proposal(proposal).map(Proposed::Appended)
+        } else {
+            self.forward_to_leader(vec![proposal])
+        }
     }
 
     /// Does the same for several commands: either all of them are accepted, or none. Returns the result for the first
@@ -47,6 +51,15 @@ impl Raft {
             self.log.propose(self.term, Proposal::command(command));
         }
         Ok(Some(Proposed::Appended(first)))
+    }
+
+    /// Appends a proposal that cannot be forwarded, because its context has no room for an id.
+    pub(crate) fn propose_on_leader(&mut self, proposal: Proposal) -> Result<EntryId, ProposeError> {
+        self.require_size(proposal.size())?;
+        match self.leader() {
+            Some(leader) if leader != self.id => Err(ProposeError::NotLeader { leader }),
+            _ => self.append_proposal(proposal),
+        }
     }
 
     fn forward_to_leader(&mut self, mut batch: Vec<Proposal>) -> Result<Proposed, ProposeError> {
@@ -76,9 +89,9 @@ impl Raft {
     // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the instructions
     // for an entry in large batches.
     #[inline(always)]
-    fn append_proposal(&mut self, proposal: Proposal) -> Result<Proposed, ProposeError> {
+    fn append_proposal(&mut self, proposal: Proposal) -> Result<EntryId, ProposeError> {
         self.reserve_uncommitted_bytes(proposal.size())?;
-        Ok(Proposed::Appended(self.log.propose(self.term, proposal)))
+        Ok(self.log.propose(self.term, proposal))
     }
 
     /// Reserves `size` bytes of the limit for uncommitted entries. Fails if this leader accepts no commands now, or if
@@ -104,9 +117,8 @@ impl Raft {
     /// Appends an entry that the leader needs itself. It is accepted even if the limit for uncommitted entries is
     /// reached: such entries are small and rare, and one of them may be the change of membership that restores the
     /// quorum.
-    pub(crate) fn append_own(&mut self, kind: EntryKind, data: Bytes) -> EntryId {
+    pub(crate) fn append_own(&mut self, proposal: Proposal) -> EntryId {
         debug_assert!(self.is_leader(), "a {} appends an entry to its own log", self.role.kind());
-        let proposal = Proposal { kind, ..Proposal::command(data) };
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += proposal.size();
         }
@@ -166,7 +178,8 @@ impl Raft {
         let mut refused = Vec::new();
         for batch in Proposal::batches(proposals) {
             let (Some(first), Role::Leader(leader)) = (batch.first(), &mut self.role) else { return };
-            let id = first.forward_id();
+            // The context of another library may look like an id.
+            let id = if term == Term::ZERO { None } else { first.forward_id() };
             if batch.iter().any(|proposal| proposal.kind == EntryKind::ConfChange) {
                 self.on_forwarded_change(from, first);
                 continue;
@@ -175,7 +188,7 @@ impl Raft {
                 self.ignore(from, "propose", "it is another node's to pass on");
                 continue;
             }
-            let sequences = batch.iter().filter_map(Proposal::forward_id).map(|id| id.sequence);
+            let sequences = (0..batch.len()).filter_map(|n| Some(id?.nth(n).sequence));
             match id.map_or(Acceptance::New, |id| leader.accepted.take(id)) {
                 // Send no refusal, because an earlier copy may have been appended.
                 Acceptance::Late => self.ignore(from, "propose", "it came before, or was overtaken"),

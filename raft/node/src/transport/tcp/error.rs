@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, path::PathBuf};
 
 use super::options::TcpOptionsError;
+use crate::consensus::NodeId;
 
 /// Why a transport cannot start.
 #[derive(thiserror::Error)]
@@ -14,6 +15,16 @@ pub enum TcpError {
     /// The identity is not valid.
     #[error("a node's id cannot be 0: number nodes from 1")]
     Identity,
+    /// No messages would reach a replica with this id.
+    #[error(
+        "{replica} cannot run on the server {server}: put the server's id into the low 32 bits of its id"
+    )]
+    Replica {
+        /// The id of the replica.
+        replica: NodeId,
+        /// The id of this transport.
+        server: NodeId,
+    },
     /// The transport cannot listen on the address.
     #[error(
         "cannot listen for peers: {0}; check that the address belongs to this machine, and that no other program \

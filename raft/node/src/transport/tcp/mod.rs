@@ -364,12 +364,21 @@ impl TcpTransport {
     /// Delivers received messages to `inbox`, such as the [`Handle`](crate::Handle) of a node. Messages that arrive
     /// before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
-        self.attach_group(GroupId::DEFAULT, self.running.0.identity.node, inbox);
+        self.running.0.inboxes.attach(GroupId::DEFAULT, self.running.0.identity.node, Arc::new(inbox));
     }
 
     /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.
-    pub fn attach_group(&self, group: GroupId, replica: NodeId, inbox: impl Inbox) {
+    ///
+    /// # Errors
+    /// [`TcpError::Replica`] unless the low 32 bits of `replica` are the id of this server. In all groups but
+    /// [`GroupId::DEFAULT`], the transport finds the server of a replica by these bits.
+    pub fn attach_group(&self, group: GroupId, replica: NodeId, inbox: impl Inbox) -> Result<(), TcpError> {
+        let server = self.running.0.identity.node;
+        if group.server_of(replica) != server {
+            return Err(TcpError::Replica { replica, server });
+        }
         self.running.0.inboxes.attach(group, replica, Arc::new(inbox));
+        Ok(())
     }
 
     /// Drops messages for `group` from now on.

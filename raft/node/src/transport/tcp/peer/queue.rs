@@ -113,6 +113,7 @@ fn weight(message: &Message) -> usize {
         | Message::AppendRejected { .. }
         | Message::VerifyMatch { .. }
         | Message::EntriesLost { .. }
+        | Message::SnapshotWanted { .. }
         | Message::CommitNotice { .. }
         | Message::TransferRequest
         | Message::TimeoutNow => 0,

@@ -1,6 +1,6 @@
 //! The rules of the contract for durable storages, which are opened again.
 
-use quorate::consensus::{HardState, LogIndex, Storage, StorageWriter, Term};
+use crate::{HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

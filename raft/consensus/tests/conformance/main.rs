@@ -1,46 +1,20 @@
-//! Tests the conformance suite for storages: ours pass, and each storage with a bug fails with the right rule.
+//! Tests the conformance suite for storages: `MemStorage` passes, and each storage with a bug fails with the right rule.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
 mod buggy_storages;
 
-use std::{cell::RefCell, collections::HashMap, sync::Arc};
+use std::{cell::RefCell, collections::HashMap};
 
 use buggy_storages::{Flaw, Flawed};
-use quorate::{
-    GroupId, NodeId,
-    consensus::{MemStorage, Membership, StorageWriter as _},
-    internals::Overrides,
-    log::{DiskLog, DiskOptions},
-};
-use quorate_simulator::{
+use quorate_consensus::{
+    MemStorage, Membership,
     conformance::{Broken, check, check_durable},
-    disk::SimulatedFileSystem,
 };
-use slog::{Discard, Logger, o};
 
 #[test]
 fn memory_conforms() {
     check(MemStorage::with_membership).unwrap();
-}
-
-#[test]
-fn log_on_disk_conforms() {
-    let files = Arc::new(SimulatedFileSystem::new(1));
-    let options = DiskOptions {
-        segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
-        file_system: files,
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
-    };
-    check_durable(|place, initial_members| {
-        let logger = Logger::root(Discard, o!());
-        let log = DiskLog::open(format!("/{place}"), options.clone(), logger).unwrap();
-        let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
-        // A new group becomes durable with its first write.
-        storage.sync().unwrap();
-        storage
-    })
-    .unwrap();
 }
 
 /// Returns a function that opens in-memory storages with this bug. A storage that is opened again still has its

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _};
 
-use quorate::consensus::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
+use crate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

@@ -2,7 +2,7 @@
 
 use std::{any::Any, fmt, io};
 
-use quorate::consensus::{Entries, LogIndex, Snapshot, Storage, StorageError};
+use crate::{Entries, LogIndex, Snapshot, Storage, StorageError};
 
 use super::subject::entry;
 

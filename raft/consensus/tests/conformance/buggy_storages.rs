@@ -7,7 +7,7 @@
 
 use std::{cell::RefCell, io};
 
-use quorate::consensus::{
+use quorate_consensus::{
     ConfChange, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, MemStorage, Membership, Proposal,
     RaftState, Ready, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, Storage, StorageError,
     StorageWriter, Term, WriteSnapshotFn,

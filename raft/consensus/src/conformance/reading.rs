@@ -1,6 +1,6 @@
 //! The rules of the contract for reading.
 
-use quorate::consensus::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
+use crate::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

@@ -1,12 +1,8 @@
 //! The rules of the contract for the state with which a node starts. A durable storage is also opened again for them.
 
-use quorate::{
-    NodeId,
-    consensus::discard_logger,
-    consensus::{
-        ChangeStep, ConfChange, Config, Entries, EntryId, EntryKind, HardState, LogIndex, Membership,
-        Proposal, RawNode, Ready, Snapshot, Storage, StorageWriter,
-    },
+use crate::{
+    ChangeStep, ConfChange, Config, Entries, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
+    Proposal, RawNode, Ready, Snapshot, Storage, StorageWriter, discard_logger,
 };
 
 use super::{

@@ -1,6 +1,6 @@
 //! The rules of the contract for writing.
 
-use quorate::consensus::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
+use crate::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
 
 use super::{
     Rule,

@@ -1,10 +1,12 @@
-//! Checks whether your own storage fulfills the contracts of [`Storage`](quorate::consensus::Storage) and [`StorageWriter`].
+//! Checks whether your own storage fulfills the contracts of [`Storage`](crate::Storage) and [`StorageWriter`].
+//!
+//! This module needs the feature `conformance`.
 //!
 //! It takes one line in a test. For a storage that keeps nothing when it is dropped:
 //!
 //! ```
-//! # use quorate::consensus::MemStorage;
-//! quorate_simulator::conformance::check(MemStorage::with_membership).unwrap();
+//! # use quorate_consensus::MemStorage;
+//! quorate_consensus::conformance::check(MemStorage::with_membership).unwrap();
 //! ```
 //!
 //! For a durable storage, the closure gets a name. If it is called again with the same name, it must open the same
@@ -12,13 +14,13 @@
 //!
 //! ```
 //! # use std::collections::HashMap;
-//! # use quorate::consensus::MemStorage;
+//! # use quorate_consensus::MemStorage;
 //! # let mut disks = HashMap::new();
 //! # let mut open = |place: &str, initial_members| {
 //! #     disks.entry(place.to_owned()).or_insert_with(|| MemStorage::with_membership(initial_members)).clone()
 //! # };
 //! // For example: |place, initial_members| MyStorage::open(directory.join(place), initial_members).unwrap()
-//! quorate_simulator::conformance::check_durable(&mut open).unwrap();
+//! quorate_consensus::conformance::check_durable(&mut open).unwrap();
 //! ```
 //!
 //! Every rule of the contract is checked with a new storage. The result lists all rules that are broken, and what was
@@ -26,7 +28,7 @@
 //! go down in these checks, and committed entries are never replaced. Some checks make calls that a storage must refuse.
 //!
 //! These checks do not simulate power failures, full disks or damage. Use
-//! [`SimulatedFileSystem`](crate::disk::SimulatedFileSystem) for that.
+//! `SimulatedFileSystem` of the crate `quorate-simulator` for that.
 
 mod comparison;
 mod reading;
@@ -42,8 +44,9 @@ use std::{
 };
 
 use comparison::{Difference, Finding};
-use quorate::consensus::{Membership, StorageWriter};
 use subject::Subject;
+
+use crate::{Membership, StorageWriter};
 
 /// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with these
 /// initial members.
@@ -96,7 +99,7 @@ pub struct Broken {
     checked: usize,
 }
 
-quorate::internals::debug_as_display!(Broken);
+crate::debug_as_display!(Broken);
 
 /// A rule of the contract, and what was seen instead.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,11 +1,8 @@
 //! The storage under test, and the data that is written to it.
 
-use quorate::{
-    NodeId,
-    consensus::{
-        Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
-        MajorityConfig, Membership, Proposal, Ready, Snapshot, StorageWriter, Term, WriteSnapshotFn,
-    },
+use crate::{
+    Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
+    MajorityConfig, Membership, NodeId, Proposal, Ready, Snapshot, StorageWriter, Term, WriteSnapshotFn,
 };
 
 use super::comparison::Finding;

@@ -1,0 +1,65 @@
+//! Keeps track of the changes of membership in the log.
+
+use alloc::vec::Vec;
+
+use super::{CHUNK_BYTES, Log, stored_entries};
+use crate::{
+    error::{NewError, UsageError},
+    quorum::{ConfChange, Membership},
+    storage::{RaftState, Storage, StorageError},
+    types::LogIndex,
+};
+
+impl Log {
+    /// The index of the latest change. It may be 0 if the snapshot contains all changes.
+    pub(crate) fn latest_change(&self) -> LogIndex {
+        self.changes.last().copied().unwrap_or_default()
+    }
+
+    /// Whether a change is committed, and not in effect yet. Then this node does not know all voters.
+    pub(crate) fn has_unapplied_change(&self) -> bool {
+        self.changes.iter().any(|change| self.applying < *change && *change <= self.committed)
+    }
+
+    #[cold]
+    pub(super) fn record_change(&mut self, index: LogIndex) {
+        let first = self.storage.first_index().unwrap_or_default().min(self.applied);
+        self.changes.retain(|change| *change >= first);
+        self.changes.push(index);
+    }
+
+    /// Returns the membership as of the durable entry at `index`, or that of `stored` if it is later.
+    pub(crate) fn membership_at<E>(&self, index: LogIndex, stored: RaftState) -> Result<Membership, E>
+    where
+        E: From<StorageError> + From<UsageError>,
+    {
+        let mut membership = stored.membership;
+        let after_snapshot = stored.snapshot_index.next()..=index;
+        for change in self.changes.iter().filter(|change| after_snapshot.contains(change)) {
+            for entry in &stored_entries(&*self.storage, *change, *change, CHUNK_BYTES)? {
+                // A change that fails here had no effect when it was applied either.
+                membership = membership.after_committed(entry)?.result.unwrap_or(membership);
+            }
+        }
+        Ok(membership)
+    }
+}
+
+/// Returns the indexes of the changes that storage has after `snapshot`, and checks that they can be read.
+pub(super) fn find_stored(
+    storage: &dyn Storage,
+    snapshot: LogIndex,
+    last: LogIndex,
+) -> Result<Vec<LogIndex>, NewError> {
+    let mut changes = Vec::new();
+    let mut next = snapshot.next();
+    while next <= last {
+        let entries = stored_entries(storage, next, last, CHUNK_BYTES)?;
+        for entry in entries.iter().filter(|entry| entry.is_change()) {
+            ConfChange::from_data(entry.data()).ok_or(UsageError::UnreadableChange { id: entry.id })?;
+            changes.push(entry.id.index);
+        }
+        next = entries.last_index().ok_or(StorageError::Unavailable(next))?.next();
+    }
+    Ok(changes)
+}
