@@ -3,7 +3,6 @@
 use std::{cell::RefCell, collections::VecDeque, fs, path::Path, rc::Rc};
 
 use crossbeam_channel::{Receiver, bounded};
-#[cfg(feature = "simulation")]
 use quorate_consensus::conformance;
 use quorate_consensus::{
     ChangeStep, Entry, EntryId, Envelope, HardState, LogIndex, MemStorage, Membership, NodeId, Ready,
@@ -27,7 +26,6 @@ fn the_scenario_runs_with_a_storage_of_its_own() {
         .unwrap();
 }
 
-#[cfg(feature = "simulation")]
 #[test]
 fn the_storage_keeps_the_contract() {
     let data = tempfile::tempdir().unwrap();

@@ -5,7 +5,6 @@
 
 mod storage;
 #[cfg(test)]
-#[cfg(feature = "simulation")]
 mod tests;
 
 use std::{error::Error, time::Duration};
