@@ -2,9 +2,9 @@
 
 use std::{any::Any, fmt, io, sync::Arc, time::Duration};
 
-use super::options::OptionsError;
 use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
+    node::options::OptionsError,
     state_machine::{RestoreError, StateError, UnknownCommand},
 };
 
@@ -77,7 +77,7 @@ pub enum StartError {
         /// The maximum size that would be needed.
         needed: usize,
     },
-    /// [`Options::request_timeout`](super::Options::request_timeout) is less than two election timeouts.
+    /// [`Options::request_timeout`](crate::Options::request_timeout) is less than two election timeouts.
     #[error(
         "request_timeout is {timeout:?}, so requests would fail at every election: raise it to at least {needed:?}"
     )]

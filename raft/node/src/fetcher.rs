@@ -13,7 +13,7 @@ use crate::{
     consensus::{Entries, LogIndex, Storage, StorageError},
     env::sync::Mutex,
     error::{Component, StopReason},
-    event::{Control, Event, LoopSender},
+    main_loop::event::{Control, Event, LoopSender},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 

@@ -39,44 +39,32 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod applier;
-mod applier_pool;
-mod clock;
-mod commit_notices;
 mod driver;
 mod error;
-mod event;
 mod fetcher;
 #[cfg(all(test, feature = "tcp"))]
 #[path = "../../tests/formats/files.rs"]
 #[allow(clippy::panic, clippy::unwrap_used, reason = "it is a part of the tests")]
 mod files;
-mod guard;
 mod handle;
-mod host;
-mod job_queue;
 pub mod leadership;
 mod main_loop;
 pub mod metrics;
 mod node;
-mod node_metrics;
-mod options;
 mod quiesce;
 mod request;
-mod running_node;
-mod shared;
 mod state_machine;
 mod status;
 #[cfg(test)]
 pub(crate) mod tests;
-mod thread_role;
 pub mod transport;
 pub mod typed;
-mod validate;
 mod writer;
-mod writer_thread;
 
 pub use quorate_consensus as consensus;
-use quorate_env::{self as env, group, health, overrides, util};
+use quorate_env::{
+    group, health, overrides, util, {self as env},
+};
 pub use quorate_env::{
     group::GroupId,
     health::{Condition, ConditionKind, Severity},
@@ -87,10 +75,12 @@ pub use self::{
     driver::snapshots::Export,
     error::{Component, StartError, StopReason},
     handle::{Handle, status_changes::StatusChanges},
-    host::Host,
-    node::Node,
-    node_metrics::Totals,
-    options::{Options, OptionsError},
+    metrics::node::Totals,
+    node::{
+        Node,
+        host::Host,
+        options::{Options, OptionsError},
+    },
     request::{
         consistency::Consistency,
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
@@ -108,13 +98,25 @@ pub use self::{
 #[doc(hidden)]
 pub mod internals {
     #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::{
-        client::{ClientAcceptor, ServerConnection, connect_to_server},
-        connect_error::ConnectError,
-        connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
-        frame,
-        sockets::Socket,
-    };
+    pub use crate::transport::tcp::client::ClientAcceptor;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::client::ServerConnection;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::client::connect_to_server;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::connect_error::ConnectError;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::connection::Connection;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::connection::READ_BYTES;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::connection::ReadHalf;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::connection::WriteHalf;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::frame;
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::sockets::Socket;
     pub use crate::{
         applier::{
             activity::Call,
@@ -124,16 +126,16 @@ pub mod internals {
         },
         driver::log_time::LogClock,
         error::panic_message,
+        main_loop::thread_role::{THREAD_ROLE, ThreadRole},
+        node::validate::check_settings,
         request::{
             batch::Outcomes,
             ticket::{Completion, WakeUp, call},
         },
         state_machine::Timestamp,
-        thread_role::{THREAD_ROLE, ThreadRole},
         typed::{
             encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
             verify::write_and_verify,
         },
-        validate::check_settings,
     };
 }

@@ -20,6 +20,13 @@
 //! handled together in the next one, for all nodes. So batches grow with the load: one write to each peer and
 //! one sync serve all groups.
 
+pub(crate) mod clock;
+pub(crate) mod commit_notices;
+pub(crate) mod event;
+pub(crate) mod job_queue;
+pub(crate) mod running_node;
+pub(crate) mod thread_role;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
@@ -28,22 +35,20 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    applier::ApplyReport,
-    applier_pool::ApplierPool,
-    clock::Clock,
-    driver::{Driver, proposals::Proposal},
-    error::{Component, StopReason},
-    event::{Event, NodeKey, PeerEvent, Request},
-    node_metrics::NodeMetrics,
-    running_node::{RunningNode, Tasks},
-    status::NodeStatus,
-    writer::WriteReport,
-    writer_thread::WriterThread,
-};
 use crate::{
+    applier::{ApplyReport, pool::ApplierPool},
     consensus::{Envelope, Message, StepError},
+    driver::{Driver, proposals::Proposal},
     env::channel::Receiver,
+    error::{Component, StopReason},
+    main_loop::{
+        clock::Clock,
+        event::{Event, NodeKey, PeerEvent, Request},
+        running_node::{RunningNode, Tasks},
+    },
+    metrics::node::NodeMetrics,
+    status::NodeStatus,
+    writer::{WriteReport, thread::WriterThread},
 };
 
 pub(super) struct MainLoop<C> {

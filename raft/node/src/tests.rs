@@ -1,7 +1,9 @@
 //! What the tests of the runtime share: a state machine, clients, and ways to execute jobs at once.
 
 use std::{
-    io::{self, Read},
+    io::{
+        Read, {self},
+    },
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -11,17 +13,15 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
+use crate::{
     StopReason, Ticket,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
-    internals::{Check, Completion, Machine, MachineStatus},
-    job_queue::JobQueue,
-    request::batch::Waiter,
-    writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
-};
-use crate::{
     consensus::{Entry, EntryId, LogIndex, StorageWriter, WriteSnapshotFn},
+    internals::{Check, Completion, Machine, MachineStatus},
+    main_loop::job_queue::JobQueue,
+    request::batch::Waiter,
     state_machine::{RestoreError, StateError, StateMachine, UnknownCommand},
+    writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 
 /// A list of lines, one for each command. It does not know the command `newer`.

@@ -44,7 +44,9 @@ mod runtime {
         }
     }
 
-    pub(crate) mod job_queue;
+    pub(crate) mod main_loop {
+        pub(crate) mod job_queue;
+    }
 
     pub(crate) mod request {
         pub(crate) mod batch;

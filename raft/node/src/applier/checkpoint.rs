@@ -13,7 +13,9 @@
 //! node's log. The exception is a log that has lost entries through damage. Such a node skips these entries when they
 //! come again, and makes no copies of its state until then.
 
-use std::io::{self, Read};
+use std::io::{
+    Read, {self},
+};
 
 use super::{machine::Machine, wait_for_descriptor};
 use crate::{

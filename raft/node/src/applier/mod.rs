@@ -7,6 +7,7 @@
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
 pub(crate) mod machine;
+pub(crate) mod pool;
 mod time_slice;
 
 use std::{
@@ -24,21 +25,21 @@ use self::{
     machine::{Machine, MachineStatus},
     time_slice::TimeSlice,
 };
-use super::{
+use crate::{
+    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn},
     driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
+    env::{Instant, sync::Mutex},
     error::{Component, StopReason, panic_message},
-    job_queue::JobQueue,
+    main_loop::{
+        job_queue::JobQueue,
+        thread_role::{THREAD_ROLE, ThreadRole},
+    },
     request::{
         batch::Waiter,
         outcome::{Outcome, RefusalReason, UnknownReason},
         ticket::WakeUp,
     },
     status::failure::Failure,
-    thread_role::{THREAD_ROLE, ThreadRole},
-};
-use crate::{
-    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn},
-    env::{Instant, sync::Mutex},
     util::resource_errors::lacks_descriptor,
 };
 

@@ -8,8 +8,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use super::context::Context;
 use crate::{
     consensus::{LogIndex, RawNode, Read, ReadId, ReadOutcome, StateRole, Term},
-    guard::SharedGuard,
-    leadership::FencingToken,
+    leadership::{FencingToken, guard::SharedGuard},
 };
 
 /// Decides when this node holds a guard.

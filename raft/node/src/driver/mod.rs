@@ -1,6 +1,6 @@
 //! The state of a node and of the clients that wait for it, without threads, channels or clocks.
 //!
-//! Each module has one type that owns its part of that state. [`main_loop`](super::main_loop) calls them in the right order.
+//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) calls them in the right order.
 
 pub(crate) mod contacts;
 pub(crate) mod context;
@@ -35,20 +35,18 @@ use self::{
     transfers::{HandOver, Transfers},
     writes::Writes,
 };
-use super::{
-    applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
-    error::StartError,
-    options::Options,
-    status::NodeStatus,
-};
 use crate::{
+    applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
     consensus::{
         Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, StateRole, Storage,
         StorageError, StorageWriter,
     },
     env::sync::Mutex,
+    error::StartError,
     group::GroupId,
     health::Conditions,
+    node::options::Options,
+    status::NodeStatus,
 };
 
 /// A [`RawNode`] together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.

@@ -12,8 +12,8 @@ use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::Pe
 use crate::{
     applier::machine::Check,
     consensus::{
-        self, Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode,
-        StateRole, Term,
+        Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode, StateRole,
+        Term, {self},
     },
     health::event,
     request::{

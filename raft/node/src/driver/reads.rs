@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use super::{context::Context, dispatch::Dispatch};
 use crate::{
     applier::{AnyQuery, ApplyJob},
-    consensus::{self, LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome},
+    consensus::{
+        LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome, {self},
+    },
     request::{
         batch::Waiter,
         consistency::Consistency,

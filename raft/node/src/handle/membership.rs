@@ -10,7 +10,7 @@ use crate::{
     consensus::{ChangeStep, ConfChange, ConfChangeError, Membership, NodeId, StateRole, Transition},
     driver::membership::MembershipChange,
     env::{Instant, thread},
-    event::Request,
+    main_loop::event::Request,
     request::{
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
         ticket::Ticket,

@@ -1,6 +1,7 @@
 //! The handle with which clients and transports reach a running node.
 
 mod membership;
+pub(crate) mod shared;
 pub(crate) mod status_changes;
 
 use std::{any::Any, fmt, marker::PhantomData, sync::Arc, time::Duration};
@@ -8,13 +9,19 @@ use std::{any::Any, fmt, marker::PhantomData, sync::Arc, time::Duration};
 use bytes::Bytes;
 
 use self::status_changes::StatusChanges;
-use super::{
+use crate::{
     applier::activity::Call,
+    consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
     driver::{proposals::Proposal, reads::Read, snapshots::Export},
+    env::Instant,
     error::StopReason,
-    event::{Control, Event, PeerEvent, Request},
+    handle::shared::Shared,
     leadership::LeadershipChanges,
-    node_metrics::{NodeMetrics, RequestMetrics, Totals},
+    main_loop::event::{Control, Event, PeerEvent, Request},
+    metrics::{
+        Encoder, MetricSource, Metrics,
+        node::{NodeMetrics, RequestMetrics, Totals},
+    },
     quiesce::QuiesceSignal,
     request::{
         batch::{Outcomes, Waiter},
@@ -22,14 +29,8 @@ use super::{
         outcome::{Outcome, RefusalReason},
         ticket::{Completion, Ticket},
     },
-    shared::Shared,
-    status::NodeStatus,
-};
-use crate::{
-    consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
-    env::Instant,
-    metrics::{Encoder, MetricSource, Metrics},
     state_machine::StateMachine,
+    status::NodeStatus,
     transport::Inbox,
 };
 

@@ -4,9 +4,9 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use super::{FencingToken, LeadershipGuard};
 use crate::{
-    clock::{Clock as _, SystemClock},
-    guard::SharedGuard,
-    shared::Shared,
+    handle::shared::Shared,
+    leadership::guard::SharedGuard,
+    main_loop::clock::{Clock as _, SystemClock},
 };
 
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.

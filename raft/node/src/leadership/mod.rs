@@ -1,6 +1,6 @@
 //! Leadership events, guards and fencing tokens, for programs that do some work only on the leader.
 //!
-//! [`Handle::leadership`](super::Handle::leadership) and `Group::leadership` report when
+//! [`Handle::leadership`](crate::Handle::leadership) and `Group::leadership` report when
 //! this node becomes the leader, and when it stops being the leader. Each start comes with a [`LeadershipGuard`], which
 //! tells at any time whether this node may still act as the leader. `driver/guards.rs` decides when a guard
 //! begins and how long it lasts.
@@ -9,7 +9,7 @@
 //!
 //! A leader does not notice at once that it was replaced, so for some time two nodes can believe that they are the
 //! leader. Let A be the leader of one term and B the leader of a later one. Let E be the election timeout, which is
-//! [`Config::election_ticks`](crate::consensus::Config::election_ticks) times [`Options::tick`](super::Options::tick).
+//! [`Config::election_ticks`](crate::consensus::Config::election_ticks) times [`Options::tick`](crate::Options::tick).
 //!
 //! 1. **A's guard ends at most ¾ E after a time at which B was not elected yet.** In each tick, A notes the time, and
 //!    then sends heartbeats that ask every node whether it still follows A. If a majority answers, A holds its guard
@@ -47,7 +47,7 @@
 //!   argument still holds if the shorter one is more than ¾ of the longer one.
 
 pub(crate) mod changes;
+pub(crate) mod guard;
 
-pub use super::guard::LeadershipGuard;
-pub use super::guard::fencing_token::FencingToken;
+pub use self::guard::{LeadershipGuard, fencing_token::FencingToken};
 pub use changes::{LeadershipChange, LeadershipChanges};

@@ -9,20 +9,21 @@ use slog::{Discard, Logger, o};
 use super::*;
 use crate::{
     Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
-    applier::ApplyJob,
-    applier_pool::ApplyTask,
-    clock::{SystemClock, Ticker},
-    commit_notices::CommitNotices,
+    applier::{ApplyJob, pool::ApplyTask},
     consensus::{
         ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
         Snapshot, StateRole, Term,
     },
     env::channel::unbounded,
-    event::LoopSender,
+    handle::shared::Shared,
     health::Conditions,
+    main_loop::{
+        clock::{SystemClock, Ticker},
+        commit_notices::CommitNotices,
+        event::LoopSender,
+        running_node::{SnapshotThreads, WriteMode},
+    },
     quiesce::node::Quiescence,
-    running_node::{SnapshotThreads, WriteMode},
-    shared::Shared,
     tests::Journal,
     transport::{Inbox as _, Transport},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},

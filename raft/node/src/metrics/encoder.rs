@@ -1,7 +1,9 @@
 //! Writes metrics in the OpenMetrics format.
 
 use std::{
-    fmt::{self, Display},
+    fmt::{
+        Display, {self},
+    },
     sync::Arc,
     time::Duration,
 };

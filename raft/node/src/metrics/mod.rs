@@ -43,6 +43,7 @@
 mod durations;
 mod encoder;
 mod histogram;
+pub(crate) mod node;
 
 use std::{borrow::Cow, fmt, sync::Arc};
 

@@ -7,11 +7,13 @@ use std::{
 };
 
 use crate::{
-    clock::{Clock as _, SystemClock},
     consensus::NodeId,
     env::thread,
-    event::{Control, LoopSender},
     group::GroupId,
+    main_loop::{
+        clock::{Clock as _, SystemClock},
+        event::{Control, LoopSender},
+    },
     quiesce::{
         FailureDetector,
         registry::{Registration, Registry},

@@ -9,10 +9,11 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use self::failure::Failure;
-use super::{error::StopReason, guard::SharedGuard};
 use crate::{
     consensus::{LogIndex, NodeId, ProgressState, Status},
+    error::StopReason,
     health::Conditions,
+    leadership::guard::SharedGuard,
     state_machine::SessionUsage,
 };
 
@@ -97,7 +98,7 @@ pub struct Counters {
     /// Messages from peers that were dropped because the queue was full.
     pub messages_dropped: u64,
     /// Commands and queries that were refused because the queue was full
-    /// ([`Options::max_pending_requests`](super::Options::max_pending_requests)).
+    /// ([`Options::max_pending_requests`](crate::Options::max_pending_requests)).
     pub requests_refused: u64,
     /// Log entries applied.
     pub entries_applied: u64,
@@ -151,7 +152,7 @@ pub enum ReplicaRole {
 
 impl NodeStatus {
     /// Returns whether anything has changed since `before` that
-    /// [`Handle::status_changes`](super::Handle::status_changes) reports.
+    /// [`Handle::status_changes`](crate::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
         let watched = |it: &Self| (it.core.leader, it.core.role, it.is_storage_full, it.stopped.is_some());
         watched(self) != watched(before)

@@ -20,7 +20,9 @@ mod unknown_fields;
 use std::{
     borrow::Borrow,
     collections::BTreeSet,
-    io::{self, BufReader, Read, Write},
+    io::{
+        BufReader, Read, Write, {self},
+    },
 };
 
 use bytes::Bytes;

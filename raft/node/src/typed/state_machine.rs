@@ -2,7 +2,9 @@
 
 use std::{
     any::type_name,
-    io::{self, Read},
+    io::{
+        Read, {self},
+    },
 };
 
 use bytes::Bytes;

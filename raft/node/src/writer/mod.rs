@@ -4,14 +4,18 @@
 //! durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait: it contains only data
 //! that are durable already, and it allows the storage to delete old entries and so make room.
 
+pub(crate) mod thread;
+
 use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
 
-use super::error::{Component, StopReason};
-use crate::consensus::{Entries, LogIndex, Ready, Snapshot, StorageError, StorageWriter};
+use crate::{
+    consensus::{Entries, LogIndex, Ready, Snapshot, StorageError, StorageWriter},
+    error::{Component, StopReason},
+};
 
 /// A job for the storage.
 #[derive(Debug)]

@@ -1,7 +1,9 @@
 //! Cancels the writing of a snapshot on another thread.
 
 use std::{
-    io::{self, Write},
+    io::{
+        Write, {self},
+    },
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},

@@ -9,7 +9,9 @@
 
 use std::{
     error::Error as _,
-    io::{self, BufWriter, Read, Write},
+    io::{
+        BufWriter, Read, Write, {self},
+    },
     sync::{Arc, OnceLock},
 };
 

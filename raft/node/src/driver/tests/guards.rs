@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{guard::SharedGuard, leadership::FencingToken};
+use crate::leadership::{FencingToken, guard::SharedGuard};
 
 /// An election timeout in ticks, as configured by default.
 const ELECTION: u32 = 10;

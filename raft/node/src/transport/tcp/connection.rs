@@ -4,7 +4,9 @@
 //! or is [served by a poller](Connection::nonblocking).
 
 use std::{
-    io::{self, ErrorKind, Read, Write as _},
+    io::{
+        ErrorKind, Read, Write as _, {self},
+    },
     sync::Arc,
     time::Duration,
 };
@@ -14,7 +16,9 @@ use super::security::tls_codec::TlsCodec;
 use super::{
     connect_error::ConnectError,
     deadline::Deadline,
-    frame::{self, Kind},
+    frame::{
+        Kind, {self},
+    },
     options::TcpOptions,
     security::{Codec, PlainCodec, noise::NoiseCodec},
     sockets::{Socket, SocketWithDeadline},

@@ -5,7 +5,9 @@
 
 use std::{
     fmt,
-    io::{self, Read},
+    io::{
+        Read, {self},
+    },
     time::Duration,
 };
 

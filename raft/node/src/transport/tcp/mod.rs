@@ -153,7 +153,9 @@ use std::{
 use slog::{Logger, info, o, warn};
 
 #[cfg(feature = "tls")]
-pub use self::security::tls::{Tls, TlsError};
+pub use self::security::tls::Tls;
+#[cfg(feature = "tls")]
+pub use self::security::tls::TlsError;
 use self::{
     client::ClientAcceptor,
     deadline::Deadline,

@@ -5,7 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, ErrorKind},
+    io::{
+        ErrorKind, {self},
+    },
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -16,7 +18,9 @@ use slog::info;
 use super::{
     connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
     deadline::Deadline,
-    frame::{self, FrameError, Kind},
+    frame::{
+        FrameError, Kind, {self},
+    },
     hello::{Caller, Hello, Purpose},
     inbound::caller::{AcceptedCaller, ReceiveError},
     peer::{Peer, writer::PeerWriter},
@@ -28,7 +32,9 @@ use crate::{
     consensus::wire,
     env::{
         Instant,
-        channel::{self, Sender},
+        channel::{
+            Sender, {self},
+        },
         net::{PollWaker, Poller},
     },
     group::GroupId,

@@ -3,7 +3,9 @@
 
 use std::{
     collections::BTreeMap,
-    io::{self, Read, Write},
+    io::{
+        Read, Write, {self},
+    },
     net::{IpAddr, Ipv6Addr, Shutdown},
     ops::Deref,
     sync::{

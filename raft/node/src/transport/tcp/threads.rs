@@ -15,7 +15,9 @@ use slog::{Logger, error};
 use crate::{
     env::{
         sync::{Condvar, Mutex},
-        thread::{self, ThreadId},
+        thread::{
+            ThreadId, {self},
+        },
     },
     error::panic_message,
     util::backoff::Backoff,

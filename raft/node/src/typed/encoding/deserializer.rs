@@ -6,11 +6,17 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use cbor4ii::core::{
-    dec::{self, Decode, Read as _, Reference},
+    dec::{
+        Decode, Read as _, Reference, {self},
+    },
     major, marker,
     types::{Array, Bytes, Map, Negative, Tag, UncheckedStr},
 };
-use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, Visitor, value::SeqDeserializer};
+use serde::de::{
+    DeserializeSeed, Error as _, IgnoredAny, Visitor,
+    value::SeqDeserializer,
+    {self},
+};
 
 use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,

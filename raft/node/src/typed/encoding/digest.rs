@@ -17,11 +17,15 @@ use std::{
     any::type_name,
     collections::BTreeSet,
     fmt::Display,
-    mem::{self, Discriminant, discriminant},
+    mem::{
+        Discriminant, discriminant, {self},
+    },
     ops::AddAssign,
 };
 
-use serde::ser::{self, Serialize, SerializeSeq as _};
+use serde::ser::{
+    Serialize, SerializeSeq as _, {self},
+};
 
 use super::{
     depth::{Depth, Level},

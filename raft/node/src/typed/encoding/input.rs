@@ -3,10 +3,14 @@
 use std::{
     borrow::Cow,
     cell::OnceCell,
-    io::{self, BufRead as _, BufReader},
+    io::{
+        BufRead as _, BufReader, {self},
+    },
 };
 
-use cbor4ii::core::dec::{self, Reference};
+use cbor4ii::core::dec::{
+    Reference, {self},
+};
 
 use super::error::Error;
 

@@ -3,11 +3,15 @@
 use std::{any::type_name, io::Write, mem};
 
 use cbor4ii::core::{
-    enc::{self, Encode},
+    enc::{
+        Encode, {self},
+    },
     major, marker,
     types::{Array, Bytes, Map, Nothing, Null, Tag},
 };
-use serde::ser::{self, Serialize};
+use serde::ser::{
+    Serialize, {self},
+};
 
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,

@@ -3,7 +3,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    fmt::{self, Debug},
+    fmt::{
+        Debug, {self},
+    },
     net::IpAddr,
     thread,
 };

@@ -8,10 +8,12 @@ use bytes::Bytes;
 use crate::{
     consensus::{Config, Envelope, MemStorage, NodeId, StateRole},
     driver::Driver,
-    event::Control,
     group::GroupId,
-    main_loop::tests::{Bench, TICK},
-    options::Options,
+    main_loop::{
+        event::Control,
+        tests::{Bench, TICK},
+    },
+    node::options::Options,
     quiesce::{
         FailureDetector,
         node::Quiescence,

@@ -19,7 +19,9 @@ use crate::{
     transport::tcp::{
         connect_error::ConnectError,
         connection::Connection,
-        frame::{self, FrameError},
+        frame::{
+            FrameError, {self},
+        },
         handshake,
         hello::Purpose,
         peer::Peer,

@@ -31,7 +31,9 @@ use crate::{
         connection::{Connection, WriteHalf},
         deadline::Deadline,
         flow_control::FlowControl,
-        frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
+        frame::{
+            Frame, FrameError, FrameReader, HEADER_LENGTH, Kind, {self},
+        },
         hello::Purpose,
         outbound::dial,
         peer::{Peer, queue::GroupMessage, writer::TooLarge},

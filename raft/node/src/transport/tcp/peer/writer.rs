@@ -24,7 +24,9 @@ use crate::{
     transport::tcp::{
         connection::WriteHalf,
         flow_control::FlowControl,
-        frame::{self, Kind},
+        frame::{
+            Kind, {self},
+        },
         statistics::{Dropped, add},
     },
 };

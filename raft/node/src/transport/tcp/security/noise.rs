@@ -12,7 +12,9 @@
 //! decrypting it fails, and the connection is closed.
 
 use std::{
-    io::{self, Write as _},
+    io::{
+        Write as _, {self},
+    },
     sync::atomic::{AtomicU64, Ordering},
 };
 

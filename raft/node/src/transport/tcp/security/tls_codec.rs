@@ -1,7 +1,9 @@
 //! The handshake and the codec of connections that are protected by [TLS](super::tls).
 
 use std::{
-    io::{self, BufRead as _, Write as _},
+    io::{
+        BufRead as _, Write as _, {self},
+    },
     sync::Arc,
 };
 

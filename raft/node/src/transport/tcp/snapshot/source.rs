@@ -1,6 +1,8 @@
 //! Reads the data of a snapshot in order to send it.
 
-use std::io::{self, Read};
+use std::io::{
+    Read, {self},
+};
 
 use super::prefix::Prefix;
 use crate::consensus::SnapshotData;

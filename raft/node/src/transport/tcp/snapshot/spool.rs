@@ -5,7 +5,9 @@
 //! still verified when they are read, in case the disk has changed them.
 
 use std::{
-    io::{self, BufWriter, Read, Write as _},
+    io::{
+        BufWriter, Read, Write as _, {self},
+    },
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };

@@ -13,56 +13,54 @@ use std::{
 
 use slog::{debug, error, info};
 
-use super::{
-    applier::ApplyJob,
-    applier_pool::ApplyTask,
-    clock::{Clock, Ticker},
-    commit_notices::CommitNotices,
+use crate::{
+    applier::{ApplyJob, pool::ApplyTask},
+    consensus::StateRole,
     driver::{Driver, snapshots::SnapshotMade},
+    env::Instant,
     error::{Component, StopReason},
-    event::{Control, Event, NodeKey, Request},
-    node_metrics::NodeMetrics,
+    handle::shared::Shared,
+    health::event,
+    main_loop::{
+        clock::{Clock, Ticker},
+        commit_notices::CommitNotices,
+        event::{Control, Event, NodeKey, Request},
+    },
+    metrics::node::NodeMetrics,
     quiesce::node::Quiescence,
     request::outcome::{Outcome, RefusalReason, UnknownReason},
-    shared::Shared,
-    writer::{AnyWriter, WriteJob, WriteReport},
-    writer_thread::WriteTask,
-};
-use crate::{
-    consensus::StateRole,
-    env::Instant,
-    health::event,
     transport::Transport,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    writer::{AnyWriter, WriteJob, WriteReport, thread::WriteTask},
 };
 
 pub(crate) struct RunningNode {
-    pub(super) driver: Driver,
-    pub(super) shared: Arc<Shared>,
-    pub(super) transport: Box<dyn Transport>,
-    pub(super) writer: WriteMode,
-    pub(super) applier: Arc<ApplyTask>,
-    pub(super) snapshots: SnapshotThreads,
-    pub(super) notices: CommitNotices,
-    pub(super) quiescence: Quiescence,
-    pub(super) ticker: Ticker,
+    pub(crate) driver: Driver,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) transport: Box<dyn Transport>,
+    pub(crate) writer: WriteMode,
+    pub(crate) applier: Arc<ApplyTask>,
+    pub(crate) snapshots: SnapshotThreads,
+    pub(crate) notices: CommitNotices,
+    pub(crate) quiescence: Quiescence,
+    pub(crate) ticker: Ticker,
     /// The time with which the node is in the timers of its loop.
-    pub(super) timer: Option<Duration>,
+    pub(crate) timer: Option<Duration>,
     /// Whether the transport has messages that it has not been told to send.
-    pub(super) is_flush_due: bool,
+    pub(crate) is_flush_due: bool,
     /// This is dropped last, because a caller that waits for it may open the storage again.
-    pub(super) _alive: LatchGuard,
+    pub(crate) _alive: LatchGuard,
 }
 
 /// The tasks that the loop must schedule, because their queues have got jobs.
 #[derive(Default)]
-pub(super) struct Tasks {
-    pub(super) writes: Vec<Arc<WriteTask>>,
-    pub(super) applies: Vec<Arc<ApplyTask>>,
+pub(crate) struct Tasks {
+    pub(crate) writes: Vec<Arc<WriteTask>>,
+    pub(crate) applies: Vec<Arc<ApplyTask>>,
 }
 
 /// Where the writes of a node are executed.
-pub(super) enum WriteMode {
+pub(crate) enum WriteMode {
     Thread(Arc<WriteTask>),
     /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking a thread would take longer
     /// than the write.
@@ -70,17 +68,17 @@ pub(super) enum WriteMode {
 }
 
 /// The threads that write snapshots, and the latest snapshot that they were given.
-pub(super) struct SnapshotThreads {
-    pub(super) pool: Arc<BlockingPool>,
+pub(crate) struct SnapshotThreads {
+    pub(crate) pool: Arc<BlockingPool>,
     /// The number of its task, and the flag that cancels it after it has begun.
-    pub(super) latest: Option<(u64, Arc<AtomicBool>)>,
+    pub(crate) latest: Option<(u64, Arc<AtomicBool>)>,
     /// Each task holds a reference, so that the owner of the node can wait for it.
-    pub(super) alive: Arc<LatchGuard>,
+    pub(crate) alive: Arc<LatchGuard>,
 }
 
 impl WriteMode {
     /// Passes on `jobs`. Returns their report if they were executed at once.
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         jobs: &mut Vec<WriteJob>,
         tasks: &mut Tasks,
@@ -104,7 +102,7 @@ impl WriteMode {
 }
 
 impl RunningNode {
-    pub(super) fn on_request(&mut self, request: Request, clock: &impl Clock) {
+    pub(crate) fn on_request(&mut self, request: Request, clock: &impl Clock) {
         self.shared.requests.release();
         if !matches!(request, Request::Propose(_) | Request::Read(_)) {
             // This request takes effect at once, and must not overtake the commands that came before it.
@@ -128,7 +126,7 @@ impl RunningNode {
         }
     }
 
-    pub(super) fn on_control(&mut self, control: Control) {
+    pub(crate) fn on_control(&mut self, control: Control) {
         let Driver {
             raw,
             context,
@@ -167,7 +165,7 @@ impl RunningNode {
     }
 
     /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
-    pub(super) fn expire_stalled_requests(&mut self) {
+    pub(crate) fn expire_stalled_requests(&mut self) {
         let Driver { raw, context, dispatch, proposals, reads, .. } = &mut self.driver;
         if !dispatch.has_timed_out(raw.role(), context) {
             return;
@@ -184,7 +182,7 @@ impl RunningNode {
     }
 
     /// Passes the outbox to the transport, which may keep the messages until [`flush`](Self::flush).
-    pub(super) fn send(&mut self) -> Result<(), StopReason> {
+    pub(crate) fn send(&mut self) -> Result<(), StopReason> {
         if self.driver.outbox.is_empty() {
             return Ok(());
         }
@@ -192,12 +190,12 @@ impl RunningNode {
         call_transport(|| self.transport.enqueue(&mut self.driver.outbox))
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), StopReason> {
+    pub(crate) fn flush(&mut self) -> Result<(), StopReason> {
         if mem::take(&mut self.is_flush_due) { call_transport(|| self.transport.flush()) } else { Ok(()) }
     }
 
     /// Wakes the node up or lets it quiesce, if necessary. Returns whether that has changed.
-    pub(super) fn update_quiescence(&mut self, is_tick: bool, now: Duration) -> bool {
+    pub(crate) fn update_quiescence(&mut self, is_tick: bool, now: Duration) -> bool {
         // A leadership guard needs heartbeats.
         let keeps_guard = self.shared.wants_guard() && self.driver.raw.role() == StateRole::Leader;
         let has_toggled = self.quiescence.update(
@@ -219,7 +217,7 @@ impl RunningNode {
     }
 
     /// Has another thread write the next snapshot, if there is one. The previous one has ended.
-    pub(super) fn begin_snapshot_task(&mut self) {
+    pub(crate) fn begin_snapshot_task(&mut self) {
         let Some(task) = self.driver.snapshots.task.take() else { return };
         let (to_loop, alive) = (self.shared.to_loop.clone(), Arc::clone(&self.snapshots.alive));
         let is_cancelled = Arc::new(AtomicBool::new(false));
@@ -241,7 +239,7 @@ impl RunningNode {
     }
 
     /// Records in `timers` when the node must run again even if nothing arrives.
-    pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
+    pub(crate) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
         let tick = (!self.quiescence.is_quiesced()).then(|| self.ticker.next());
         let (next, key) = (tick.into_iter().chain(self.notices.due()).min(), self.shared.to_loop.node);
         if next != self.timer {
@@ -253,7 +251,7 @@ impl RunningNode {
     }
 
     /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody waits for them.
-    pub(super) fn warn_if_slow(&self, took: Duration) {
+    pub(crate) fn warn_if_slow(&self, took: Duration) {
         let context = &self.driver.context;
         let (took, heartbeat) =
             (took.as_millis(), context.options.tick.as_millis() * u128::from(context.heartbeat_ticks));
@@ -269,7 +267,7 @@ impl RunningNode {
 
     /// Stops the node. The writer still executes its jobs. The applier gets one more time slice, except after
     /// a failure.
-    pub(super) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
+    pub(crate) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
         let (logger, has_failed) =
             (self.driver.context.logger(), !matches!(reason, StopReason::Requested | StopReason::Removed));
         if matches!(reason, StopReason::Requested) {

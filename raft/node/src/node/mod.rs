@@ -1,22 +1,22 @@
 //! Starts and stops a node.
 
+pub(crate) mod host;
+pub(crate) mod options;
+pub(crate) mod validate;
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use slog::Logger;
 
-use super::{
-    applier_pool::ApplyTask,
-    error::{Component, StartError, StopReason},
-    event::{Control, Event},
-    handle::Handle,
-    host::Host,
-    options::Options,
-    shared::Shared,
-};
 use crate::{
+    applier::pool::ApplyTask,
     consensus::{Config, StorageWriter},
     env::Instant,
+    error::{Component, StartError, StopReason},
+    handle::{Handle, shared::Shared},
     logging,
+    main_loop::event::{Control, Event},
+    node::{host::Host, options::Options},
     state_machine::StateMachine,
     transport::Transport,
     util::latch::Latch,

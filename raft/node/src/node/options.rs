@@ -18,9 +18,9 @@ pub struct Options {
 
     /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands that wait
     /// for their outcome, and to the queries that wait for their answer. Beyond it, requests are refused with
-    /// [`Busy`](super::RefusalReason::Busy). Default: 16,384.
+    /// [`Busy`](crate::RefusalReason::Busy). Default: 16,384.
     ///
-    /// Commands that were [proposed together](super::Handle::propose_all) count as one request while they are in the
+    /// Commands that were [proposed together](crate::Handle::propose_all) count as one request while they are in the
     /// queue. The node accepts or refuses them as a whole, so they may exceed the limit.
     ///
     /// If this is too small, requests are refused when many come at once. If it is too large, an overloaded node uses
@@ -28,7 +28,7 @@ pub struct Options {
     pub max_pending_requests: usize,
 
     /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has confirmed
-    /// is refused. The outcome of a command in the log is [`Unknown`](super::Outcome::Unknown) if its leader has stepped
+    /// is refused. The outcome of a command in the log is [`Unknown`](crate::Outcome::Unknown) if its leader has stepped
     /// down that long ago, or if nothing was applied in that time. Default: `None`, which means ten election timeouts.
     ///
     /// Whenever a call to the state machine has not returned for this long, all requests behind it end too,
@@ -44,7 +44,7 @@ pub struct Options {
     /// leaders. If this is too large, clients wait for a cluster that has no quorum.
     pub request_timeout: Option<Duration>,
 
-    /// The maximum time, in ticks, for which a node that is [stopped](super::Node::stop) first tries to transfer its
+    /// The maximum time, in ticks, for which a node that is [stopped](crate::Node::stop) first tries to transfer its
     /// leadership, and to answer the commands and queries that it has accepted. 0 disables this. Default: 20.
     ///
     /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too small, the
@@ -86,7 +86,7 @@ pub struct Options {
     /// follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
-    /// The minimum [epoch](super::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
+    /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
     /// If a cluster is set up again, for example from a backup, its terms begin at 1 again. Then give all nodes the
     /// same greater epoch, such as the date (20270131). Otherwise the new tokens would be smaller than those that

@@ -14,19 +14,19 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    applier::{AnyApplier, Applier, ApplyJob, Waiters, machine::Machine},
-    event::Event,
-    internals::call,
-    job_queue::{JobQueue, Next},
-    shared::Shared,
-    thread_role::THREAD_ROLE,
-};
 use crate::{
+    applier::{AnyApplier, Applier, ApplyJob, Waiters, machine::Machine},
     env::{
         Instant,
         sync::{Condvar, Mutex, unlocked},
         thread,
+    },
+    handle::shared::Shared,
+    internals::call,
+    main_loop::{
+        event::Event,
+        job_queue::{JobQueue, Next},
+        thread_role::THREAD_ROLE,
     },
     util::latch::LatchGuard,
 };

@@ -9,13 +9,6 @@
 
 use std::{io, iter, sync::Arc};
 
-use super::{
-    event::{Event, LoopSender},
-    internals::call,
-    job_queue::{JobQueue, Next},
-    node_metrics::NodeMetrics,
-    writer::{AnyWriter, WriteJob},
-};
 use crate::{
     env::{
         Instant,
@@ -23,7 +16,14 @@ use crate::{
         sync::Mutex,
         thread,
     },
+    internals::call,
+    main_loop::{
+        event::{Event, LoopSender},
+        job_queue::{JobQueue, Next},
+    },
+    metrics::node::NodeMetrics,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    writer::{AnyWriter, WriteJob},
 };
 
 /// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do not have

@@ -3,7 +3,7 @@
 use crate::{
     consensus::{Config, NewError},
     error::StartError,
-    options::Options,
+    node::options::Options,
 };
 
 /// The maximum size of a message without its entries.

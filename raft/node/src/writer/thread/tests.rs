@@ -10,7 +10,7 @@ use crate::{
     },
     env::channel::bounded,
     error::StopReason,
-    event::NodeKey,
+    main_loop::event::NodeKey,
     util::latch::Latch,
     writer::Writer,
 };

@@ -7,21 +7,23 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::Outcome;
-use crate::metrics::{Durations, Encoder, Histogram};
+use crate::{
+    Outcome,
+    metrics::{Durations, Encoder, Histogram},
+};
 
 /// All measurements of the nodes of a host. Several threads update them at the same time, with atomic operations only.
 pub(crate) struct NodeMetrics {
-    pub(super) commands: RequestMetrics,
-    pub(super) queries: RequestMetrics,
+    pub(crate) commands: RequestMetrics,
+    pub(crate) queries: RequestMetrics,
     /// The iterations of the main loops, without the time for which they waited.
-    pub(super) iterations: Histogram,
-    pub(super) writes: BatchMetrics,
-    pub(super) applies: BatchMetrics,
+    pub(crate) iterations: Histogram,
+    pub(crate) writes: BatchMetrics,
+    pub(crate) applies: BatchMetrics,
 }
 
 /// The outcomes of commands, or of queries.
-pub(super) struct RequestMetrics {
+pub(crate) struct RequestMetrics {
     /// The durations of requests that were applied or answered.
     applied: Histogram,
     refused: AtomicU64,
@@ -29,7 +31,7 @@ pub(super) struct RequestMetrics {
 }
 
 /// The durations and the sizes of batches of entries.
-pub(super) struct BatchMetrics {
+pub(crate) struct BatchMetrics {
     durations: Histogram,
     entries: Histogram,
 }
@@ -50,7 +52,7 @@ pub struct Totals {
 }
 
 impl NodeMetrics {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let requests = || RequestMetrics {
             applied: Histogram::of_durations(),
             refused: AtomicU64::new(0),
@@ -68,12 +70,12 @@ impl NodeMetrics {
     }
 
     /// Returns the totals so far.
-    pub(super) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         let command_times = self.commands.applied.durations();
         Totals { commands: command_times.count(), queries: self.queries.applied.count(), command_times }
     }
 
-    pub(super) fn collect(&self, out: &mut Encoder<'_>) {
+    pub(crate) fn collect(&self, out: &mut Encoder<'_>) {
         let help = "The time from a client's request until it got the response to its command";
         out.histogram("quorate_command_seconds", help, &self.commands.applied);
         let help =
@@ -102,7 +104,7 @@ impl NodeMetrics {
 
 impl RequestMetrics {
     /// Records the outcome of `requests` requests of one client, and how long they took.
-    pub(super) fn record<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
+    pub(crate) fn record<T>(&self, outcome: &Outcome<T>, took: Duration, requests: usize) {
         let requests = requests as u64;
         match outcome {
             Outcome::Applied(_) => self.applied.observe_durations(took, requests),
@@ -118,7 +120,7 @@ impl RequestMetrics {
 }
 
 impl BatchMetrics {
-    pub(super) fn record(&self, took: Duration, entries: u64) {
+    pub(crate) fn record(&self, took: Duration, entries: u64) {
         self.durations.observe_duration(took);
         self.entries.observe_count(entries);
     }

@@ -8,21 +8,20 @@ use std::{
     time::Duration,
 };
 
-use super::{
+use crate::{
     applier::{activity::Activity, machine::Check},
-    clock::SystemClock,
+    consensus::{NodeId, StateRole},
     driver::Driver,
+    env::sync::Mutex,
     error::StopReason,
-    event::{Event, LoopSender, PeerEvent, Request},
-    guard::SharedGuard,
-    node_metrics::NodeMetrics,
+    leadership::guard::SharedGuard,
+    main_loop::{
+        clock::SystemClock,
+        event::{Event, LoopSender, PeerEvent, Request},
+    },
+    metrics::{AddedSources, node::NodeMetrics},
     request::outcome::RefusalReason,
     status::NodeStatus,
-};
-use crate::{
-    consensus::{NodeId, StateRole},
-    env::sync::Mutex,
-    metrics::AddedSources,
     util::notifier::Notifier,
 };
 
@@ -30,29 +29,29 @@ use crate::{
 const RESERVED_EVENTS: usize = 64;
 
 pub(crate) struct Shared {
-    pub(super) id: NodeId,
-    pub(super) to_loop: LoopSender,
-    pub(super) requests: QueueLimit,
-    pub(super) messages: QueueLimit,
-    pub(super) check: Check,
+    pub(crate) id: NodeId,
+    pub(crate) to_loop: LoopSender,
+    pub(crate) requests: QueueLimit,
+    pub(crate) messages: QueueLimit,
+    pub(crate) check: Check,
     /// The node's clock.
-    pub(super) clock: SystemClock,
-    pub(super) tick: Duration,
-    pub(super) election_ticks: u64,
+    pub(crate) clock: SystemClock,
+    pub(crate) tick: Duration,
+    pub(crate) election_ticks: u64,
     /// The status that the loop has last published.
     status: Mutex<NodeStatus>,
     stopped: OnceLock<StopReason>,
     /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
-    pub(super) notifier: Notifier,
-    pub(super) activity: Arc<Activity>,
+    pub(crate) notifier: Notifier,
+    pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,
-    pub(super) metrics: Arc<NodeMetrics>,
+    pub(crate) metrics: Arc<NodeMetrics>,
     /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
-    pub(super) metric_sources: OnceLock<Arc<AddedSources>>,
+    pub(crate) metric_sources: OnceLock<Arc<AddedSources>>,
 }
 
 /// Limits the number of events of one kind that wait for a node.
-pub(super) struct QueueLimit {
+pub(crate) struct QueueLimit {
     max: usize,
     queued: AtomicUsize,
     rejected: AtomicU64,
@@ -74,13 +73,13 @@ impl QueueLimit {
         has_room
     }
 
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         self.queued.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Shared {
-    pub(super) fn new(
+    pub(crate) fn new(
         driver: &Driver,
         to_loop: LoopSender,
         clock: SystemClock,
@@ -107,7 +106,7 @@ impl Shared {
     }
 
     /// Sends a request to the loop, or refuses it.
-    pub(super) fn request(&self, request: Request) {
+    pub(crate) fn request(&self, request: Request) {
         if self.stopped.get().is_some() {
             self.refuse(request, RefusalReason::Stopped);
         } else if self.requests.acquire(0) {
@@ -118,7 +117,7 @@ impl Shared {
     }
 
     /// Refuses a request, and names the last published leader.
-    pub(super) fn refuse(&self, request: Request, reason: RefusalReason) {
+    pub(crate) fn refuse(&self, request: Request, reason: RefusalReason) {
         let leader = self.status.lock().core.leader;
         // A node that has stopped is not the leader any more, even if it was when it last published its status.
         request
@@ -126,7 +125,7 @@ impl Shared {
     }
 
     /// Sends an event of the transport to the loop, or drops it if too many wait.
-    pub(super) fn deliver(&self, event: PeerEvent) {
+    pub(crate) fn deliver(&self, event: PeerEvent) {
         let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
         if self.stopped.get().is_none() && self.messages.acquire(reserve) {
             self.to_loop.send(Event::Peer(event));

@@ -11,40 +11,39 @@ use std::{
 
 use slog::{Logger, o};
 
-use super::{
-    applier::machine::Machine,
-    applier_pool::{ApplierPool, ApplyTask},
-    clock::{Clock as _, SystemClock, Ticker},
-    commit_notices::CommitNotices,
-    driver::{Driver, memory_budget::MemoryBudget},
-    error::{Component, StartError},
-    event::{Control, Event, LoopSender, NodeKey},
-    fetcher::Fetcher,
-    main_loop::MainLoop,
-    node::{Node, Threads},
-    node_metrics::NodeMetrics,
-    options::Options,
-    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
-    running_node::{RunningNode, SnapshotThreads, WriteMode},
-    shared::Shared,
-    thread_role::{THREAD_ROLE, ThreadRole},
-    validate::check_settings,
-    writer::Writer,
-    writer_thread::WriterThread,
-};
 use crate::{
+    applier::{
+        machine::Machine,
+        pool::{ApplierPool, ApplyTask},
+    },
     consensus::{Config, Storage as _, StorageWriter, Term},
+    driver::{Driver, memory_budget::MemoryBudget},
     env::{
         channel::{Sender, unbounded},
         thread,
     },
+    error::{Component, StartError},
+    fetcher::Fetcher,
     group::GroupId,
+    handle::shared::Shared,
     health::Conditions,
     logging,
+    main_loop::{
+        MainLoop,
+        clock::{Clock as _, SystemClock, Ticker},
+        commit_notices::CommitNotices,
+        event::{Control, Event, LoopSender, NodeKey},
+        running_node::{RunningNode, SnapshotThreads, WriteMode},
+        thread_role::{THREAD_ROLE, ThreadRole},
+    },
+    metrics::node::NodeMetrics,
+    node::{Node, Threads, options::Options, validate::check_settings},
     overrides::Overrides,
+    quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
     state_machine::StateMachine,
     transport::{Transport, heartbeat::HeartbeatTransport},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    writer::{Writer, thread::WriterThread},
 };
 
 /// Runs many nodes with few threads: some main loops, one writer, and a pool that calls the state machines. Each node stays on
@@ -57,10 +56,10 @@ use crate::{
 ///
 /// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a server with
 /// many groups does not run out of memory when it loses its quorum. Beyond that, they refuse commands as
-/// [`Busy`](super::RefusalReason::Busy). A leader without uncommitted commands may always accept one, so that busy groups
+/// [`Busy`](crate::RefusalReason::Busy). A leader without uncommitted commands may always accept one, so that busy groups
 /// do not block quiet ones.
 ///
-/// The metrics of all nodes are combined: [`Handle::metrics`](super::Handle::metrics) of each node shows the durations
+/// The metrics of all nodes are combined: [`Handle::metrics`](crate::Handle::metrics) of each node shows the durations
 /// and sizes of all of them.
 ///
 /// ```
@@ -184,7 +183,7 @@ impl Host {
 
     /// Starts a node with the state that is in `storage`.
     ///
-    /// The transport must pass messages from peers to the node's [`Handle`](super::Handle). Until it does, the node
+    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does, the node
     /// receives nothing.
     ///
     /// # Errors

@@ -2,31 +2,29 @@
 
 use std::time::Duration;
 
-use super::{
+use crate::{
     applier::ApplyReport,
+    consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
     driver::{membership::MembershipChange, proposals::Proposal, reads::Read, snapshots::SnapshotMade},
+    env::channel::Sender,
     error::StopReason,
+    main_loop::running_node::RunningNode,
     quiesce::QuiesceSignal,
     request::{
         outcome::{Outcome, RefusalReason},
         ticket::Completion,
     },
-    running_node::RunningNode,
     writer::WriteReport,
-};
-use crate::{
-    consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
-    env::channel::Sender,
 };
 
 /// Identifies a node among those of its host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub(crate) struct NodeKey(pub(super) u64);
+pub(crate) struct NodeKey(pub(crate) u64);
 
 /// An event for one node of a loop.
 ///
 /// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first two kinds check a
-/// [limit](super::shared::QueueLimit) first. The others only come in answer to the loop, or from the node's owner.
+/// [limit](crate::handle::shared::QueueLimit) first. The others only come in answer to the loop, or from the node's owner.
 pub(crate) enum Event {
     Request(Request),
     Peer(PeerEvent),
@@ -80,7 +78,7 @@ pub(crate) enum Control {
 
 impl PeerEvent {
     /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not report this again.
-    pub(super) const fn is_sent_once(&self) -> bool {
+    pub(crate) const fn is_sent_once(&self) -> bool {
         match self {
             Self::Message(envelope) => matches!(envelope.message, Message::SnapshotRequest { .. }),
             Self::Snapshot(_, status) => !matches!(status, SnapshotStatus::InProgress),
@@ -108,7 +106,7 @@ impl Request {
 #[derive(Clone)]
 pub(crate) struct LoopSender {
     pub(crate) node: NodeKey,
-    pub(super) events: Sender<(NodeKey, Event)>,
+    pub(crate) events: Sender<(NodeKey, Event)>,
 }
 
 impl LoopSender {

@@ -11,8 +11,10 @@ use std::{
     time::Duration,
 };
 
-use super::leadership::FencingToken;
-use crate::clock::{Clock, SystemClock};
+use crate::{
+    leadership::FencingToken,
+    main_loop::clock::{Clock, SystemClock},
+};
 
 /// Tells whether this node may still act as the leader. While a guard is held, no other node of the cluster holds one.
 ///

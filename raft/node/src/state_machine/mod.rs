@@ -2,7 +2,9 @@
 
 use std::{
     error::Error,
-    io::{self, Read},
+    io::{
+        Read, {self},
+    },
 };
 
 use bytes::Bytes;
