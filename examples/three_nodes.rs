@@ -17,8 +17,8 @@ use std::{
 
 use quorate_log::{DiskLog, DiskOptions};
 use quorate_node::{
-    GroupId, Node, Options, Outcome, RestoreError, StateMachine,
-    consensus::{Bytes, Config, LogIndex, Membership, NodeId, StateRole, WriteSnapshotFn},
+    BoxError, GroupId, Node, Options, Outcome, StateMachine,
+    consensus::{Bytes, Config, EntryId, Membership, NodeId, StateRole, WriteSnapshotFn},
     logging,
     transport::tcp::{Identity, Secret, TcpOptions, TcpTransport},
 };
@@ -37,10 +37,12 @@ impl StateMachine for Counter {
 
     /// Every node calls this for every command, in the same order. It must be deterministic, so it must not use the
     /// clock, random numbers, or other external input.
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Option<i64> {
-        let amount: i64 = std::str::from_utf8(command).ok()?.parse().ok()?;
-        self.total = self.total.checked_add(amount)?;
-        Some(self.total)
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Option<i64>, BoxError> {
+        // An error would stop the node, so an invalid command is reported in the response.
+        let amount = String::from_utf8_lossy(command).parse().ok();
+        let total = amount.and_then(|amount| self.total.checked_add(amount));
+        self.total = total.unwrap_or(self.total);
+        Ok(total)
     }
 
     fn query(&self, (): ()) -> i64 {
@@ -53,8 +55,8 @@ impl StateMachine for Counter {
         Box::new(move |output| write!(output, "{total}"))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        self.total = io::read_to_string(snapshot)?.parse().map_err(RestoreError::new)?;
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        self.total = io::read_to_string(snapshot)?.parse()?;
         Ok(())
     }
 }

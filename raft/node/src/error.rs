@@ -1,6 +1,12 @@
 //! The errors of starting a node, and the reasons why a node has stopped.
 
-use std::{any::Any, fmt, io, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    fmt, io,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    sync::Arc,
+    time::Duration,
+};
 
 use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
@@ -87,6 +93,12 @@ pub enum StartError {
         /// The length of two election timeouts.
         needed: Duration,
     },
+    /// The state is [`Typed`](crate::typed::Typed), and has this [`VERSION`](crate::Replicated::VERSION).
+    #[error(
+        "the state has the VERSION {0}, but nodes do not agree on versions: use a `Server`, or leave VERSION \
+         at 1 and migrate with a command"
+    )]
+    Versioned(u32),
     /// The operating system could not start a thread.
     #[error("cannot start a thread for the node: check the limits of this process ({0})")]
     Thread(#[source] io::Error),
@@ -107,7 +119,7 @@ pub enum StopReason {
     /// The state machine could not restore a snapshot from the leader.
     #[error("stopped: {0}")]
     Restore(Arc<RestoreError>),
-    /// The state machine stores its state itself, and could not read or write it. When the node is started again, it
+    /// The state machine has returned an error, usually because of its disk. When the node is started again, it
     /// continues from the last state that was committed to disk.
     #[error("stopped: {0}")]
     State(Arc<StateError>),
@@ -142,6 +154,9 @@ pub enum StopReason {
          and start it with `join`"
     )]
     Removed,
+    /// The core cannot go on, for example because the storage was created with the wrong members.
+    #[error("stopped: {0}")]
+    Usage(UsageError),
     /// A part of the node panicked.
     #[error("stopped: {part} panicked: {message}")]
     Panicked {
@@ -176,9 +191,20 @@ pub enum Component {
     Loop,
 }
 
+impl Component {
+    /// Calls this part from within another one. If it panics, the reason for the stop names this part.
+    pub(crate) fn call<T>(self, call: impl FnOnce() -> T) -> T {
+        catch_unwind(AssertUnwindSafe(call))
+            .unwrap_or_else(|panic| resume_unwind(Box::new(StopReason::panicked(self, &*panic))))
+    }
+}
+
 impl StopReason {
-    #[doc(hidden)]
-    pub fn panicked(part: Component, payload: &(dyn Any + Send)) -> Self {
+    /// Blames `part` for a panic, unless that has come from a [call](Component::call) of another part.
+    pub(crate) fn panicked(part: Component, payload: &(dyn Any + Send)) -> Self {
+        if let Some(reason) = payload.downcast_ref::<Self>() {
+            return reason.clone();
+        }
         Self::Panicked { part, message: panic_message(payload).into() }
     }
 }
@@ -191,9 +217,7 @@ impl From<ReadyError> for StopReason {
             ReadyError::Usage(error @ UsageError::NotWritten { .. }) => {
                 StorageError::Io(io::Error::other(error)).into()
             }
-            ReadyError::Usage(error) => {
-                Self::Panicked { part: Component::Core, message: error.to_string().into() }
-            }
+            ReadyError::Usage(error) => Self::Usage(error),
         }
     }
 }

@@ -72,21 +72,21 @@ pub use quorate_env::{
 };
 
 pub use self::{
-    driver::snapshots::Export,
     error::{Component, StartError, StopReason},
     handle::{Handle, status_changes::StatusChanges},
     metrics::node::Totals,
     node::{
         Node,
+        export::{Export, ImportError},
         host::Host,
         options::{Options, OptionsError},
     },
     request::{
         consistency::Consistency,
-        outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
+        outcome::{MembershipError, Outcome, Refusal, RefusalReason, RequestError, UnknownReason},
         ticket::{StillPending, Ticket},
     },
-    state_machine::{Commit, RestoreError, SessionUsage, StateError, StateMachine, UnknownCommand},
+    state_machine::{BoxError, RestoreError, StateError, StateMachine, UnknownCommand, extension},
     status::{
         Counters, MemberStatus, NodeStatus, ReplicaRole,
         failure::{Failure, FailureCause, Method},
@@ -113,18 +113,8 @@ pub mod internals {
     pub use crate::transport::tcp::connection::ReadHalf;
     #[cfg(feature = "tcp")]
     pub use crate::transport::tcp::connection::WriteHalf;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::frame;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::sockets::Socket;
     pub use crate::{
-        applier::{
-            activity::Call,
-            checkpoint::is_checkpoint_marker,
-            machine::{Check, Machine, MachineStatus},
-            wait_for_descriptor,
-        },
-        driver::log_time::LogClock,
+        applier::{activity::Call, checkpoint::checkpoint_index, wait_for_descriptor},
         error::panic_message,
         main_loop::thread_role::{THREAD_ROLE, ThreadRole},
         node::validate::check_settings,
@@ -132,10 +122,16 @@ pub mod internals {
             batch::Outcomes,
             ticket::{Completion, WakeUp, call},
         },
-        state_machine::Timestamp,
-        typed::{
-            encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
-            verify::write_and_verify,
-        },
+    };
+    #[cfg(feature = "tcp")]
+    pub mod frame {
+        pub use crate::transport::tcp::frame::*;
+    }
+    #[cfg(feature = "tcp")]
+    pub use crate::transport::tcp::sockets::Socket;
+    pub use crate::typed::{
+        encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
+        state_machine::write_state,
+        verify::write_and_verify,
     };
 }

@@ -14,13 +14,14 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    StopReason, Ticket,
+    Options, StartError, StopReason, Ticket,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
-    consensus::{Entry, EntryId, LogIndex, StorageWriter, WriteSnapshotFn},
-    internals::{Check, Completion, Machine, MachineStatus},
+    consensus::{Entry, EntryId, StorageWriter, WriteSnapshotFn},
+    extension::{Extension, Report, Setup},
+    internals::Completion,
     main_loop::job_queue::JobQueue,
     request::batch::Waiter,
-    state_machine::{RestoreError, StateError, StateMachine, UnknownCommand},
+    state_machine::{BoxError, StateMachine, UnknownCommand},
     writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 
@@ -37,9 +38,9 @@ impl StateMachine for Journal {
     type Query = ();
     type Answer = Vec<String>;
 
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<usize, BoxError> {
         self.lines.push(String::from_utf8_lossy(command).into_owned());
-        self.lines.len()
+        Ok(self.lines.len())
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
@@ -55,7 +56,7 @@ impl StateMachine for Journal {
         Box::new(move |output| lines.iter().try_for_each(|line| writeln!(output, "{line}")))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         self.lines = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
         Ok(())
     }
@@ -69,39 +70,53 @@ pub(super) struct Extended<S> {
     epoch: u64,
 }
 
-impl<S: Machine> Machine for Extended<S> {
+impl<S: StateMachine> StateMachine for Extended<S> {
     type Response = S::Response;
     type Query = S::Query;
     type Answer = S::Answer;
 
-    fn check(&self) -> Check {
-        self.inner.check()
+    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
+        S::check(command)
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, StopReason> {
-        self.epoch = if entry.data() == "epoch 5" { 5 } else { self.epoch };
-        self.inner.apply(entry)
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<S::Response, BoxError> {
+        self.epoch = if command == "epoch 5" { 5 } else { self.epoch };
+        self.inner.apply(id, command)
     }
 
     fn query(&self, query: S::Query) -> S::Answer {
         self.inner.query(query)
     }
 
-    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
-        self.inner.snapshot(is_backup)
+    fn snapshot(&self) -> WriteSnapshotFn {
+        self.inner.snapshot()
     }
 
-    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         self.inner.restore(last, snapshot)
     }
 
-    fn end_batch(&mut self) -> Result<(), StateError> {
+    fn end_batch(&mut self) -> Result<(), BoxError> {
         self.batches.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    fn status(&self) -> MachineStatus {
-        MachineStatus { epoch: self.epoch, ..MachineStatus::default() }
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        Some(self)
+    }
+}
+
+impl<S> Extension for Extended<S> {
+    fn setup(&self, _options: &Options) -> Result<Setup, StartError> {
+        Ok(Setup::default())
+    }
+
+    fn intercept(&mut self, _entry: &Entry) -> Result<bool, BoxError> {
+        Ok(false)
+    }
+
+    fn report(&self) -> Report {
+        Report { epoch: self.epoch, ..Report::default() }
     }
 }
 
@@ -123,7 +138,7 @@ pub(super) fn queue_of<J>(jobs: impl IntoIterator<Item = J>) -> JobQueue<J> {
     queue
 }
 
-impl<S: Machine> Applier<S> {
+impl<S: StateMachine> Applier<S> {
     /// Executes all `jobs`.
     pub(crate) fn run_all(
         &mut self,

@@ -352,6 +352,12 @@ impl<S: State> Group<S> {
         Some(slot.replica().or_else(|| slot.latest())?.node.status())
     }
 
+    /// Returns what the sessions store on the replica in this process. `None` if none runs here.
+    #[must_use]
+    pub fn session_usage(&self) -> Option<super::SessionUsage> {
+        Some(self.route.slot.as_ref()?.replica()?.session_usage())
+    }
+
     /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this process. It is
     /// 1 if there is no replica here.
     #[must_use]

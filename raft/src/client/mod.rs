@@ -24,6 +24,7 @@ pub(crate) use self::{
     pending::Waitable,
 };
 use self::{route::GroupRoute, session::CloseBarrier};
+pub use crate::sessions::SessionUsage;
 use crate::typed::State;
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the

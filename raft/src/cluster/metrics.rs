@@ -17,6 +17,7 @@ impl MetricSource for ClusterMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
         let Some(cluster) = self.0.upgrade() else { return };
         cluster.main_status().collect(out);
+        cluster.main_replica().session_usage().collect(out);
         cluster.metadata_replica.node.collect_host(out);
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
         for replica in cluster.replicas().iter().filter(|replica| replica.group > GroupId::MAIN) {

@@ -60,7 +60,7 @@ use crate::{
     group::{GroupId, server_of},
     metadata::{MetadataCommand, MetadataReply},
     metrics::Metrics,
-    node::{NodeStatus, Outcome, Refusal, StopReason, internals::Outcomes},
+    node::{NodeStatus, Outcome, Refusal, StopReason},
     protocol::{GroupRequest, Reply, Response, Topology},
     replica::{GroupConfig, Replica, ReplicaSlot, ServerContext},
     sessions::SessionResponse,
@@ -191,8 +191,8 @@ impl ClusterAgent {
             SessionResponse::Applied(Reply::User(reply)) => codec::decode(&reply).ok(),
             _ => None,
         };
-        let commands = commands.iter().map(MetadataCommand::encode).collect();
-        let ticket = self.metadata_replica.node.propose_batch(commands, None, Outcomes::all);
+        let commands = commands.iter().map(MetadataCommand::encode);
+        let ticket = self.metadata_replica.node.propose_all(commands);
         ticket.await.map(|responses| responses.into_iter().map_while(reply).collect())
     }
 

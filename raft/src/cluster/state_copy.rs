@@ -19,7 +19,10 @@ use crate::{
 /// The term and the index of the last entry in a copy, and the membership as of that entry.
 type Header = (u64, u64, Bytes);
 
-pub(super) fn write(Export { last, membership, write }: Export, output: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write(
+    Export { last, membership, write, .. }: Export,
+    output: &mut dyn Write,
+) -> io::Result<()> {
     let header = codec::encode(&(last.term.0, last.index.0, wire::encode_membership(&membership)));
     output.write_all(&[&(header.len() as u64).to_le_bytes(), &header[..]].concat())?;
     write(output)
@@ -48,5 +51,5 @@ pub(super) fn fetch(
         let mut download = download.ok_or_else(|| io::Error::other("a download is read only once"))?;
         io::copy(&mut download, output).map(drop)
     };
-    Ok(Export { last: EntryId::new(term, index), membership, write: Box::new(write) })
+    Ok(Export { last: EntryId::new(term, index), membership, epoch: 0, write: Box::new(write) })
 }

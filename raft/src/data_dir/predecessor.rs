@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     consensus::{ConfChange, Entry, EntryKind, Membership, WriteSnapshotFn},
     metadata::{ClusterMetadata, MetadataCommand},
-    node::RestoreError,
+    node::BoxError,
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
     util::codec,
 };
@@ -23,11 +23,11 @@ pub(crate) struct Predecessor {
 }
 
 /// Reads a snapshot of the metadata.
-pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, RestoreError> {
+pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, BoxError> {
     SnapshotHeader::read(snapshot)?;
     let mut bytes = Vec::new();
     snapshot.read_to_end(&mut bytes)?;
-    codec::decode(&bytes).map_err(RestoreError::new)
+    Ok(codec::decode(&bytes)?)
 }
 
 /// Returns the command in an entry of the metadata's log, if it has one.

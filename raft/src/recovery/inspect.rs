@@ -21,7 +21,7 @@ use crate::{
         internals::{LogSummary, OfflineLog},
     },
     metadata::{ClusterMetadata, InitialMembers},
-    node::internals::is_checkpoint_marker,
+    node::internals::checkpoint_index,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -199,7 +199,7 @@ impl GroupDataReport {
             part.is_snapshot_damaged = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
         }
         for snapshot in intact {
-            let is_marker = is_checkpoint_marker(&snapshot.data).map_err(StorageError::Io)?;
+            let is_marker = checkpoint_index(&snapshot).map_err(StorageError::Io)?.is_some();
             if is_marker && !is_complete && snapshot.last.index.0 == current {
                 let damage = format!("its state in the directory `states/{state}` is incomplete");
                 report.damage.get_or_insert(damage);

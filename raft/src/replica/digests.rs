@@ -224,7 +224,7 @@ impl Digests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::Typed;
+    use crate::typed::state::InMemory;
 
     const GROUP: GroupId = GroupId(7);
 
@@ -249,8 +249,7 @@ mod tests {
     fn a_replica_that_catches_up_takes_few_views_and_stays_due() {
         let digests = Digests::new(Some(Duration::ZERO));
         digests.state.lock().computing = vec![GROUP; COMPUTING_MAX.1];
-        (1..=9)
-            .for_each(|index| digests.begin(GROUP, LogIndex(index), &Typed::new(()), StateType::of::<()>()));
+        (1..=9).for_each(|index| digests.begin(GROUP, LogIndex(index), &InMemory(()), StateType::of::<()>()));
         assert!(digests.of(GROUP).iter().all(|digest| matches!(digest.result, Some(Err(_)))));
         assert_eq!(digests.of(GROUP).len(), KEPT);
         assert_eq!(digests.state.lock().due.len(), 1);

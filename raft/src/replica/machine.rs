@@ -6,7 +6,6 @@
 //! payloads, and their replies. After a restart, these are applied to the last complete table, by the same code as the first time.
 
 use std::{
-    any::Any,
     io::{self, BufRead as _, BufReader, Read},
     mem,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -22,17 +21,18 @@ use super::{
 };
 use crate::{
     consensus::{Entry, EntryId, EntryKind, LogIndex, Term, WriteSnapshotFn},
+    env::sync::Mutex,
     group::GroupId,
     health::{Conditions, Kind},
     node::{
-        Commit, Failure, Method, RestoreError, StateError, StopReason, UnknownCommand,
-        internals::{Check, LogClock, Machine, MachineStatus},
+        Failure, Method, Options, StartError, StateMachine, UnknownCommand,
+        extension::{Extension, LogClock, Report, Setup},
     },
     sessions::{
-        FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SnapshotHeader,
-        StoredSessions, SystemCommand, SystemState, stamp,
+        FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SessionUsage,
+        SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
-    typed::{DatabaseError, UserState},
+    typed::{Commit, DatabaseError, UserState},
     util::{codec, list},
 };
 
@@ -46,6 +46,8 @@ type QueryFn = dyn FnOnce(&dyn UserState, &Watchers) + Send;
 
 pub(crate) struct ReplicaMachine {
     pub(super) sessions: SessionTable,
+    /// As of the last batch, for other threads.
+    pub(super) session_usage: Arc<Mutex<SessionUsage>>,
     state: GroupState,
     /// The last entry that was applied completely.
     applied: EntryId,
@@ -100,6 +102,7 @@ impl ReplicaMachine {
         let journal = state.user.database().map(|_| Box::default());
         Self {
             sessions: SessionTable::new(),
+            session_usage: Arc::default(),
             state,
             applied: EntryId::ZERO,
             journal,
@@ -107,16 +110,41 @@ impl ReplicaMachine {
         }
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> Result<Option<SessionResponse>, DatabaseError> {
-        let (index, bytes) = (entry.id.index, entry.data());
-        self.journal.iter_mut().for_each(|journal| journal.is_uncommitted = true);
+    /// Applies the entry `id` with `apply`. If the user's state fails meanwhile, the replica halts.
+    fn guarded<T>(
+        &mut self,
+        id: EntryId,
+        data: &Bytes,
+        apply: impl FnOnce(&mut Self) -> Result<T, DatabaseError>,
+    ) -> Result<T, DatabaseError> {
+        self.state.guard.begin_entry(id.index);
+        if let Some(journal) = &mut self.journal {
+            journal.is_uncommitted = true;
+        }
+        let failed = match catch_unwind(AssertUnwindSafe(|| apply(self))) {
+            Ok(Ok(response)) => {
+                self.applied = id;
+                self.state.guard.end_entry();
+                return Ok(response);
+            }
+            Ok(Err(error)) => Ok(error),
+            Err(payload) => Err(payload),
+        };
+        if self.state.guard.halt(&failed, || (self.state.state_type.show)(data)) {
+            return Err("the replica has halted".into());
+        }
+        // The library itself has failed, or the program is too old. No operator can decide what it should have done.
+        Err(failed.unwrap_or_else(|payload| resume_unwind(payload)))
+    }
+
+    fn apply_command(&mut self, id: EntryId, bytes: &Bytes) -> Result<SessionResponse, DatabaseError> {
+        let index = id.index;
         let (command, timestamp) = match SessionCommand::decode_with_timestamp(bytes) {
-            _ if entry.kind() != EntryKind::Normal => return self.begin_group(entry.id).map(|()| None),
             Ok(decoded) => decoded,
             // Servers with a newer release apply the command. If this one ignored it, its state would differ from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
             Err(FormatError::Damaged) => {
-                return Ok(Some(SessionResponse::Refused(SessionRefusal::NotUnderstood)));
+                return Ok(SessionResponse::Refused(SessionRefusal::NotUnderstood));
             }
         };
         // Each entry lets time pass, whatever its command is.
@@ -142,7 +170,7 @@ impl ReplicaMachine {
                 if let SessionResponse::Applied(reply) = &response { Some(reply.clone()) } else { None };
             self.record((index, head, reply));
         }
-        self.applied = entry.id;
+        self.applied = id;
         // A view of a state on disk shows only what is committed.
         if (commits_each || self.state.is_digest_due)
             && let Some(instead) = self.commit()?
@@ -158,7 +186,7 @@ impl ReplicaMachine {
             let GroupState { group, user, state_type, digests, .. } = &self.state;
             digests.begin(*group, index, &**user, *state_type);
         }
-        Ok(Some(response))
+        Ok(response)
     }
 
     /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees version 1.
@@ -200,11 +228,20 @@ impl ReplicaMachine {
     }
 
     /// Commits the entries that have no commit of their own.
-    fn commit_rest(&mut self) -> Result<(), StateError> {
+    fn commit_rest(&mut self) -> Result<(), DatabaseError> {
         if self.failure().is_none() && self.journal.as_ref().is_some_and(|journal| journal.is_uncommitted) {
-            self.commit().map_err(StateError::new)?;
+            self.commit()?;
         }
         Ok(())
+    }
+
+    fn copy(&self, is_backup: bool) -> WriteSnapshotFn {
+        let header = SnapshotHeader { system: self.state.system, sessions: self.sessions.contents() };
+        let write_state = self.state.user.snapshot(is_backup);
+        Box::new(move |output| -> io::Result<()> {
+            header.write(output)?;
+            write_state(output)
+        })
     }
 
     /// Continues with the data in the records of earlier commits.
@@ -287,38 +324,13 @@ impl GroupState {
     }
 }
 
-impl Machine for ReplicaMachine {
+impl StateMachine for ReplicaMachine {
     type Response = SessionResponse;
     type Query = ReplicaQuery;
     type Answer = ();
 
-    fn check(&self) -> Check {
-        self.state.state_type.check
-    }
-
-    fn apply(&mut self, entry: &Entry) -> Result<Option<SessionResponse>, StopReason> {
-        if self.failure().is_some() {
-            return Ok(None);
-        }
-        self.state.guard.begin_entry(entry.id.index);
-        let failed: Result<DatabaseError, Box<dyn Any + Send>> =
-            match catch_unwind(AssertUnwindSafe(|| self.apply_entry(entry))) {
-                Ok(Ok(response)) => {
-                    self.applied = entry.id;
-                    self.state.guard.end_entry();
-                    return Ok(response);
-                }
-                Ok(Err(error)) => Ok(error),
-                Err(payload) => Err(payload),
-            };
-        if self.state.guard.halt(&failed, || (self.state.state_type.show)(entry.data())) {
-            return Ok(None);
-        }
-        // The library itself has failed, or the program is too old. No operator can decide what it should have done.
-        Err(match failed.unwrap_or_else(|payload| resume_unwind(payload)).downcast() {
-            Ok(error) => StopReason::UnknownCommand { index: entry.id.index, error: Arc::new(*error) },
-            Err(error) => StateError::new(error).into(),
-        })
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<SessionResponse, DatabaseError> {
+        self.guarded(id, command, |machine| machine.apply_command(id, command))
     }
 
     fn query(&self, query: ReplicaQuery) {
@@ -327,20 +339,15 @@ impl Machine for ReplicaMachine {
         }
     }
 
-    fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn {
-        let header = SnapshotHeader { system: self.state.system, sessions: self.sessions.contents() };
-        let write_state = self.state.user.snapshot(is_backup);
-        Box::new(move |output| -> io::Result<()> {
-            header.write(output)?;
-            write_state(output)
-        })
+    fn snapshot(&self) -> WriteSnapshotFn {
+        self.copy(false)
     }
 
-    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         let mut snapshot = BufReader::new(snapshot);
         let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut snapshot)?;
         // Check this before the state is read, because an older program may not know its type.
-        self.state.versions.require(self.state.group, system.version).map_err(RestoreError::new)?;
+        self.state.versions.require(self.state.group, system.version)?;
         if !snapshot.fill_buf()?.is_empty() {
             let dropped = self.state.user.restore(&mut snapshot)?;
             let message = format!(
@@ -360,7 +367,7 @@ impl Machine for ReplicaMachine {
         Ok(())
     }
 
-    fn end_batch(&mut self) -> Result<(), StateError> {
+    fn end_batch(&mut self) -> Result<(), DatabaseError> {
         self.state.guard.end_batch();
         // Reads of a state on disk see only what is committed, so commit before any client is answered.
         self.commit_rest()?;
@@ -371,47 +378,63 @@ impl Machine for ReplicaMachine {
         Ok(())
     }
 
-    fn is_durable(&self) -> bool {
-        self.journal.is_some()
+    fn recover(&mut self) -> Result<Option<EntryId>, DatabaseError> {
+        self.replay()?;
+        Ok(self.journal.is_some().then_some(self.applied))
     }
 
-    fn recover(&mut self) -> Result<EntryId, StateError> {
-        self.replay().map(|()| self.applied).map_err(StateError::new)
-    }
-
-    fn sync(&mut self) -> Result<(), StateError> {
+    fn sync(&mut self) -> Result<(), DatabaseError> {
         self.commit_rest()?;
         if self.failure().is_none()
             && let (Some(journal), Some(database)) = (&mut self.journal, self.state.user.database())
             && mem::take(&mut journal.is_unsynced)
         {
-            database.sync().map_err(StateError::new)?;
+            database.sync()?;
         }
         Ok(())
     }
 
-    fn log_clock(&self) -> Option<LogClock> {
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        Some(self)
+    }
+}
+
+impl Extension for ReplicaMachine {
+    fn setup(&self, _options: &Options) -> Result<Setup, StartError> {
         static DIGEST: LazyLock<Bytes> = LazyLock::new(|| SystemCommand::Digest.encode_plain());
         // The metadata have neither sessions nor deadlines.
-        (self.state.group != GroupId::METADATA).then(|| {
+        let clock = (self.state.group != GroupId::METADATA).then(|| {
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
-        })
+        });
+        Ok(Setup { check: Some(self.state.state_type.check), clock })
+    }
+
+    fn intercept(&mut self, entry: &Entry) -> Result<bool, DatabaseError> {
+        if entry.kind() == EntryKind::Normal {
+            return Ok(false);
+        }
+        self.guarded(entry.id, entry.data(), |machine| machine.begin_group(entry.id))?;
+        Ok(true)
+    }
+
+    fn export(&self) -> Option<WriteSnapshotFn> {
+        Some(self.copy(true))
     }
 
     fn failure(&self) -> Option<&Arc<Failure>> {
         self.state.guard.failure()
     }
 
-    fn status(&self) -> MachineStatus {
+    fn report(&self) -> Report {
+        *self.session_usage.lock() = self.sessions.usage();
         // This method cannot damage the state, and its result only says when to look again.
         let next_deadline = || {
             catch_unwind(AssertUnwindSafe(|| self.state.user.next_deadline()))
                 .unwrap_or(Some(UNKNOWN_DEADLINE))
         };
-        MachineStatus {
+        Report {
             epoch: self.state.system.epoch,
             next_deadline: self.failure().is_none().then(next_deadline).flatten(),
-            session_usage: Some(self.sessions.usage()),
         }
     }
 }

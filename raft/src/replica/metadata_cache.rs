@@ -22,7 +22,7 @@ use crate::{
     env::sync::{Mutex, RwLock, RwLockReadGuard},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, MemberInfo, MemberTable, MetadataCommand, MetadataReply},
-    node::{RestoreError, UnknownCommand},
+    node::{BoxError, UnknownCommand},
     sessions::Reply,
     transport::tcp::TcpTransport,
     typed::{DatabaseError, UserState},
@@ -86,10 +86,10 @@ impl UserState for Arc<MetadataCache> {
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, BoxError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        let metadata: ClusterMetadata = codec::decode(&bytes).map_err(RestoreError::new)?;
+        let metadata: ClusterMetadata = codec::decode(&bytes)?;
         let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
         let before = mem::replace(&mut *self.metadata.write(), metadata);
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));

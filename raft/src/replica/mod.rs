@@ -35,10 +35,11 @@ use self::{
 };
 use crate::{
     consensus::{NodeId, StateRole},
+    env::sync::Mutex,
     group::GroupId,
     node::{Consistency, Handle, Outcome, RefusalReason, Ticket, internals::Outcomes},
     protocol::{Read, ReadResult, Replies},
-    sessions::SessionResponse,
+    sessions::{SessionResponse, SessionUsage},
     task::{sleep, until},
 };
 
@@ -48,11 +49,16 @@ pub(crate) struct Replica {
     pub(crate) node: Handle<ReplicaMachine>,
     state_type: StateType,
     context: Arc<ServerContext>,
+    session_usage: Arc<Mutex<SessionUsage>>,
 }
 
 impl Replica {
     pub(crate) fn id(&self) -> NodeId {
         self.node.id()
+    }
+
+    pub(crate) fn session_usage(&self) -> SessionUsage {
+        *self.session_usage.lock()
     }
 
     /// Returns whether the replica leads its group, as far as it knows.
@@ -88,7 +94,7 @@ impl Replica {
 
     /// Proposes a command of the library. A replica that is halted adds it to the log too.
     pub(crate) fn submit(&self, command: Bytes) -> Ticket<SessionResponse> {
-        self.node.propose_batch(vec![command], None, Outcomes::only)
+        self.node.propose(command)
     }
 
     /// Returns whether a command was introduced in a later version of the state than the active one. The commands are decoded
@@ -107,13 +113,13 @@ impl Replica {
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or has
     /// passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
-        self.node.query_any(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
+        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
     /// Waits until the replica has applied what it knows to be committed. This needs no leader.
     pub(crate) fn local_barrier(&self) -> Ticket<()> {
         let commit = self.node.status().core.hard_state.commit;
-        self.node.query_any(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
+        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
     }
 
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the

@@ -95,7 +95,7 @@ impl Replica {
                 None => job.spawn(state, &threads, node),
             }
         }));
-        match self.node.query_any(query, options.consistency).await {
+        match self.node.query_at(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that has halted meanwhile drops the read.
                 dropped @ Outcome::Refused(_) => refusal().unwrap_or(dropped),
@@ -155,6 +155,6 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     }));
     // The state was current enough when the read began to wait, and it never goes back. So this overtakes the commands that wait.
     // Behind them, it might time out again and again.
-    let _answered = node.query_any::<()>(query, Consistency::AtLeast(LogIndex::ZERO));
+    let _answered = node.query_at(query, Consistency::AtLeast(LogIndex::ZERO));
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

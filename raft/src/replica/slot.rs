@@ -23,7 +23,8 @@ use crate::{
     error::ServerError,
     group::{GroupId, METADATA_NAME},
     log::{DiskLog, OpenError},
-    node::{Component, Node, StartError, StateError, StopReason},
+    node::{Component, Node, StartError, StateError, StopReason, internals::panic_message},
+    sessions::SessionUsage,
     typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
 
@@ -155,9 +156,12 @@ impl ReplicaSlot {
         // This clones or opens the state of the user, which may panic.
         let started = catch_unwind(AssertUnwindSafe(|| self.start_node(runner, &resources, &spec)));
         let panicked = |payload: Box<_>| {
-            Err(ServerError::Stopped(StopReason::panicked(Component::StateMachine, &*payload)))
+            Err(ServerError::Stopped(StopReason::Panicked {
+                part: Component::StateMachine,
+                message: panic_message(&*payload).into(),
+            }))
         };
-        let owner = match started.unwrap_or_else(panicked) {
+        let (owner, session_usage) = match started.unwrap_or_else(panicked) {
             // The slot has ended while the start was slow.
             Ok(_) if self.ended().is_some() => return Ok(()),
             Ok(started) => started,
@@ -190,7 +194,8 @@ impl ReplicaSlot {
             (None, _) => {}
         }
         let (state_type, context) = (self.state_type, Arc::clone(context));
-        *self.replica.write() = Some(Arc::new(Replica { group: self.group, node, state_type, context }));
+        *self.replica.write() =
+            Some(Arc::new(Replica { group: self.group, node, state_type, context, session_usage }));
         runner.node = Some(owner);
         *self.latest.lock() = self.replica().filter(|_| self.group == GroupId::MAIN);
         Ok(())
@@ -272,7 +277,7 @@ impl ReplicaSlot {
         runner: &Runner,
         resources: &NodeResources,
         spec: &ReplicaSpec,
-    ) -> Result<Node<ReplicaMachine>, ServerError> {
+    ) -> Result<(Node<ReplicaMachine>, Arc<Mutex<SessionUsage>>), ServerError> {
         let Self { group, ref name, state_type, ref context, .. } = *self;
         context.versions.require(group, spec.system.version)?;
         context.versions.activate(group, spec.system.version);
@@ -305,12 +310,14 @@ impl ReplicaSlot {
         // The status of the main group is that of the server, so it must notice at once when a member is silent.
         let host =
             if group == GroupId::MAIN { &resources.host.without_quiescence() } else { &resources.host };
-        Ok(match &context.transport {
+        let session_usage = Arc::clone(&machine.session_usage);
+        let node = match &context.transport {
             Some(tcp) => {
                 host.start_machine(raft, options, machine, storage, tcp.sender_of(group), &conditions)
             }
             None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
-        }?)
+        }?;
+        Ok((node, session_usage))
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::failure::TEXT_BYTES;
 use crate::{
     metadata::MetadataCommand,
-    node::{UnknownCommand, internals::Check},
+    node::{UnknownCommand, extension::Check},
     protocol::{ReadResult, VersionSupport},
     sessions::{FormatError, SessionCommand, SystemCommand},
     typed::{self, DatabaseError, Digest, State},

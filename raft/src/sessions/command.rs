@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     consensus::{LogIndex, Term},
-    node::internals::Timestamp,
+    node::extension::Timestamp,
 };
 
 /// The error for bytes that this version cannot decode.

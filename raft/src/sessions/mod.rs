@@ -46,6 +46,7 @@ mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use self::table::SessionUsage;
 pub use command::FormatError;
 pub(crate) use command::stamp;
 pub use command::{SessionCommand, SessionId, SessionOptions};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{SessionCommand, StoredSessions};
 use crate::{
-    node::{RestoreError, UnknownCommand},
+    node::{BoxError, UnknownCommand},
     util::codec,
 };
 
@@ -82,12 +82,12 @@ impl SnapshotHeader {
         output.write_all(&bytes)
     }
 
-    pub(crate) fn read(snapshot: &mut dyn Read) -> Result<Self, RestoreError> {
+    pub(crate) fn read(snapshot: &mut dyn Read) -> Result<Self, BoxError> {
         let mut length = [0; 8];
         snapshot.read_exact(&mut length)?;
         // The length may be wrong, so allocate only for the bytes that really follow.
         let mut bytes = Vec::new();
         snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
-        codec::decode(&bytes).map_err(RestoreError::new)
+        Ok(codec::decode(&bytes)?)
     }
 }

@@ -21,12 +21,30 @@ use super::{
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
     response::{Reply, SessionRefusal, SessionResponse},
 };
-use crate::{
-    consensus::LogIndex,
-    node::{SessionUsage, internals::Timestamp},
-};
+use crate::{consensus::LogIndex, metrics::Encoder, node::extension::Timestamp};
 
 // Changing one of the next three numbers changes the results of commands that are already in logs.
+
+/// How much of their limits the sessions of a group use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SessionUsage {
+    /// The number of open sessions.
+    pub sessions: u64,
+    /// The bytes that their stored responses count as.
+    pub response_bytes: u64,
+    /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
+    pub evictions: u64,
+}
+
+impl SessionUsage {
+    pub(crate) fn collect(self, out: &mut Encoder<'_>) {
+        out.gauge("quorate_sessions", "Client sessions that are open", self.sessions);
+        let help = "The size of the replies that sessions store";
+        out.gauge("quorate_session_reply_bytes", help, self.response_bytes);
+        let help = "Sessions that were ended and replies that were discarded to stay within their limits";
+        out.counter("quorate_session_evictions", help, self.evictions);
+    }
+}
 
 /// The maximum number of open sessions.
 const SESSIONS_MAX: usize = 32_768;

@@ -4,14 +4,14 @@
 
 mod call_error;
 mod on_disk;
-mod state;
+pub(crate) mod state;
 mod state_dir;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
     call_error::CallError,
-    on_disk::{DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile},
+    on_disk::{Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile},
     state::State,
 };
 #[doc(hidden)]
@@ -20,7 +20,4 @@ pub use self::{
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};
-pub use crate::node::{
-    Commit,
-    typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, encode},
-};
+pub use crate::node::typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, encode};

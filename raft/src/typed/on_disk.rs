@@ -24,12 +24,34 @@ use super::{
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{Commit, RestoreError, UnknownCommand, internals::wait_for_descriptor},
+    node::{UnknownCommand, internals::wait_for_descriptor},
     sessions::Reply,
 };
 
 /// Any error of a database. The operator `?` converts other errors into it.
 pub type DatabaseError = Box<dyn Error + Send + Sync>;
+
+/// The result of a commit of a state that is stored on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub enum Commit<R> {
+    /// The changes and the metadata were committed.
+    Done,
+    /// The database has refused the changes of the last command, for example because of a deferred foreign key. It has
+    /// rolled them back together with the metadata. This value replaces the reply to that command, and the library
+    /// commits again. Like applying a command, this must be deterministic.
+    Rejected(R),
+}
+
+impl<R> Commit<R> {
+    /// Converts the reply of a rejected command.
+    pub fn map<T>(self, convert: impl FnOnce(R) -> T) -> Commit<T> {
+        match self {
+            Self::Done => Commit::Done,
+            Self::Rejected(reply) => Commit::Rejected(convert(reply)),
+        }
+    }
+}
 
 /// A replicated state that stores its data durably itself, for example in an embedded database.
 ///
@@ -429,11 +451,10 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         })
     }
 
-    fn restore(&mut self, input: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
+    fn restore(&mut self, input: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
         // Keep the old state if the snapshot belongs to a state in memory.
-        let format = read_format(input).map_err(RestoreError::new)?;
-        self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))
-            .map_err(RestoreError::new)?;
+        let format = read_format(input)?;
+        self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))?;
         Ok(BTreeSet::new())
     }
 }

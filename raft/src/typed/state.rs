@@ -12,12 +12,15 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    DatabaseError, Digest, EncodingError, Replicated, Typed, decode, decode_command, encode_to_vec,
+    Commit, DatabaseError, Digest, EncodingError, Replicated, decode, decode_command, encode_to_vec,
     encode_within, state_dir::StateDir,
 };
 use crate::{
     consensus::WriteSnapshotFn,
-    node::{Commit, RestoreError, StateMachine, UnknownCommand, internals::read_state},
+    node::{
+        UnknownCommand,
+        internals::{read_state, write_state},
+    },
     sessions::Reply,
 };
 
@@ -109,7 +112,7 @@ pub trait UserState: Send {
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
     /// Returns the names of the fields in the snapshot whose data the state has dropped.
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError>;
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError>;
 
     /// Returns the database of a state on disk.
     fn database(&mut self) -> Option<&mut dyn Database> {
@@ -165,7 +168,7 @@ impl<R: Replicated> State for R {
     }
 
     fn open_in(self, _dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
-        Ok(Box::new(Typed::new(self)))
+        Ok(Box::new(InMemory(self)))
     }
 
     fn encode_view(view: &R, max_bytes: usize) -> Result<Bytes, EncodingError> {
@@ -177,44 +180,46 @@ impl<R: Replicated> State for R {
     }
 }
 
-impl<R: Replicated> UserState for Typed<R> {
+pub(crate) struct InMemory<R>(pub(crate) R);
+
+impl<R: Replicated> UserState for InMemory<R> {
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
-        Ok(encode_reply(self.state_mut().apply(decode_command(command).map_err(UnknownCommand::new)?)))
+        Ok(encode_reply(self.0.apply(decode_command(command).map_err(UnknownCommand::new)?)))
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.state_mut().advance_time(passed);
+        self.0.advance_time(passed);
         Ok(())
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.state().next_deadline()
+        self.0.next_deadline()
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.state_mut().begin_epoch(epoch);
+        self.0.begin_epoch(epoch);
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.state_mut().begin_version(version);
+        self.0.begin_version(version);
         Ok(())
     }
 
     fn borrow_view(&self) -> Option<&dyn Any> {
-        Some(self.state())
+        Some(&self.0)
     }
 
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
-        Ok(Box::new(self.state().clone()))
+        Ok(Box::new(self.0.clone()))
     }
 
     fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
-        StateMachine::snapshot(self)
+        write_state(self.0.clone())
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, RestoreError> {
-        let (state, dropped) = read_state(snapshot).map_err(RestoreError::new)?;
-        *self.state_mut() = state;
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
+        let (state, dropped) = read_state(snapshot)?;
+        self.0 = state;
         Ok(dropped)
     }
 }

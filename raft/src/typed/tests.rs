@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{EncodingError, Replicated, Typed, decode, encode};
 use crate::{
-    consensus::{EntryId, LogIndex},
+    consensus::EntryId,
     node::StateMachine,
     replica::test_support::Host,
     sessions::{Reply, SessionCommand, SessionOptions, SessionResponse},
@@ -99,7 +99,7 @@ fn the_bytes_of_commands_and_states_stay_as_they_are() {
     let state = *b"\x02\xa2\x65names\xa2\x01\x63one\x19\x01\x2c\x60\x64last\x60";
     assert_eq!(snapshot(&Typed::new(names())), state);
     let mut restored = Typed::<Names>::default();
-    restored.restore(&mut &state[..]).unwrap();
+    restored.restore(EntryId::ZERO, &mut &state[..]).unwrap();
     assert_eq!(*restored.state(), names());
 }
 
@@ -114,7 +114,7 @@ fn a_command_takes_no_more_memory_than_its_bytes() {
 #[test]
 fn truncated_overlong_or_unknown_format_bytes_are_an_error() {
     let (command, state) = (encode(&put(300, "ab")).unwrap(), snapshot(&Typed::new(names())));
-    let restore = |bytes: &[u8]| Typed::<Names>::default().restore(&mut &*bytes);
+    let restore = |bytes: &[u8]| Typed::<Names>::default().restore(EntryId::ZERO, &mut &*bytes);
     for length in 0..command.len() {
         let cut_short = EncodingError::OtherType("they end too early".into());
         assert_eq!(decode::<Command>(&command[..length]), Err(cut_short), "{length} bytes");
@@ -160,13 +160,13 @@ fn snapshot_and_restore_propagate_io_errors() {
     }
     let state = snapshot(&Typed::new(names()));
     let mut broken = Failing(&state[..5], io::ErrorKind::TimedOut);
-    let error = Typed::<Names>::default().restore(&mut broken).unwrap_err().to_string();
+    let error = Typed::<Names>::default().restore(EntryId::ZERO, &mut broken).unwrap_err().to_string();
     assert!(error.contains("timed out"), "{error}");
 }
 
 #[test]
 fn sessions_keep_replies_and_report_unknown_commands() {
-    use crate::node::internals::Machine as _;
+    use crate::node::{Options, extension::Extension as _};
 
     let host = Host::new();
     let mut machine = host.start(1, Names::default()).0;
@@ -184,15 +184,16 @@ fn sessions_keep_replies_and_report_unknown_commands() {
     assert_eq!(machine.apply_next(second.clone()).unwrap(), before);
 
     let mut restored = host.start(2, Names::default()).0;
+    let check = restored.setup(&Options::default()).unwrap().check.unwrap();
     for newer in [apply(3, Bytes::from_static(b"\x02\x63Get")), SessionCommand::Plain("?".into()).encode()] {
         restored.restore(EntryId::new(1, 3), &mut &machine.snapshot_bytes()[..]).unwrap();
         assert_eq!(restored.apply_next(second.clone()).unwrap(), before, "the same reply, and nothing done");
         assert_eq!(restored.view::<Names>(), machine.view());
-        assert!(restored.check()(&newer).is_err());
+        assert!(check(&newer).is_err());
         assert_eq!(restored.apply_next(newer).unwrap(), None);
         assert_eq!(restored.failure().unwrap().cause, crate::node::FailureCause::UnknownCommand);
     }
-    assert!(restored.check()(&open).is_ok() && restored.check()(&second).is_ok());
+    assert!(check(&open).is_ok() && check(&second).is_ok());
 }
 
 proptest! {
@@ -200,10 +201,10 @@ proptest! {
     fn arbitrary_bytes_decode_consistently_as_command_and_as_state(tail in prop::collection::vec(any::<u8>(), 0..80)) {
         let bytes = Bytes::from([&[2][..], &tail].concat());
         let known = Typed::<Names>::check(&bytes).is_ok();
-        let applied = Typed::<Names>::default().try_apply(LogIndex(1), &bytes);
+        let applied = Typed::<Names>::default().apply(EntryId::ZERO, &bytes);
         prop_assert_eq!(applied.is_ok(), known);
         let mut restored = Typed::<Names>::default();
-        let streamed = restored.restore(&mut &bytes[..]).is_ok().then(|| restored.state().clone());
+        let streamed = restored.restore(EntryId::ZERO, &mut &bytes[..]).is_ok().then(|| restored.state().clone());
         prop_assert_eq!(streamed, decode(&bytes).ok(), "read in pieces as in one");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate::{
     Replicated,
+    consensus::EntryId,
     node::StateMachine,
     typed::{self, Typed},
 };
@@ -59,7 +60,7 @@ fn values_of_every_version_decode_unchanged() {
                 assert_eq!(typed::decode::<Command>(&bytes).as_ref(), Ok(command), "{file}: {name}");
             } else {
                 let mut restored = Typed::<Names>::default();
-                restored.restore(&mut &bytes[..]).unwrap();
+                restored.restore(EntryId::ZERO, &mut &bytes[..]).unwrap();
                 assert_eq!(*restored.state(), names(), "{file}: {name}");
             }
         }

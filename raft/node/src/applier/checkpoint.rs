@@ -17,81 +17,76 @@ use std::io::{
     Read, {self},
 };
 
-use super::{machine::Machine, wait_for_descriptor};
+use crate::StateMachine;
+use bytes::Buf as _;
+
+use super::Applier;
 use crate::{
-    consensus::{EntryId, LogIndex, Snapshot, SnapshotData, Storage, StorageError, WriteSnapshotFn},
+    StateError,
+    consensus::{EntryId, LogIndex, Snapshot, Storage, StorageError, WriteSnapshotFn},
     error::StartError,
 };
 
-/// The contents of every checkpoint marker.
+/// The contents of a checkpoint marker. If its entry is no command, the index of the last one may follow.
 const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
-/// Returns a writer for a checkpoint marker.
-pub(crate) fn checkpoint_marker() -> WriteSnapshotFn {
-    Box::new(|output| output.write_all(CHECKPOINT_MARKER))
+/// Returns a writer for the checkpoint marker at `last`, for a state machine that has synced up to `seen`.
+pub(super) fn checkpoint_marker(last: LogIndex, seen: LogIndex) -> WriteSnapshotFn {
+    let mut marker = CHECKPOINT_MARKER.to_vec();
+    if seen < last {
+        marker.extend(seen.0.to_be_bytes());
+    }
+    Box::new(move |output| output.write_all(&marker))
 }
 
-/// Returns whether `data` is a checkpoint marker.
-pub fn is_checkpoint_marker(data: &SnapshotData) -> io::Result<bool> {
-    if data.size() != CHECKPOINT_MARKER.len() as u64 {
-        return Ok(false);
+/// If `snapshot` is a checkpoint marker, returns the last entry that the state machine has synced for it.
+pub fn checkpoint_index(snapshot: &Snapshot) -> io::Result<Option<LogIndex>> {
+    let mut contents = Vec::new();
+    if matches!(snapshot.data.size().checked_sub(CHECKPOINT_MARKER.len() as u64), Some(0 | 8)) {
+        snapshot.data.open()?.read_to_end(&mut contents)?;
     }
-    let mut contents = [0; CHECKPOINT_MARKER.len()];
-    data.open()?.read_exact(&mut contents)?;
-    Ok(contents == CHECKPOINT_MARKER)
+    let index = |mut rest: &[u8]| rest.try_get_u64().map_or(snapshot.last.index, LogIndex);
+    Ok(contents.strip_prefix(CHECKPOINT_MARKER).map(index))
 }
 
-/// Prepares the state machine for the start. It begins with its own stored state, or with `snapshot` if
-/// that contains more. Sets `applied` to the last entry that need not be applied again.
-///
-/// Returns the last entry that the stored state of the state machine contains. Index 0 if the state machine does not store
-/// its state itself.
-pub(crate) fn recover_checkpoint(
-    state_machine: &mut impl Machine,
-    log: &dyn Storage,
-    snapshot: Option<Snapshot>,
-    applied: &mut LogIndex,
-) -> Result<EntryId, StartError> {
-    let recovered = recover(state_machine, log, snapshot.as_ref())?;
-    *applied = (*applied).max(recovered.index.min(log.last_index()?));
-    let Some(Snapshot { last, data, .. }) = snapshot.filter(|snapshot| snapshot.last.index > *applied) else {
-        return Ok(recovered);
-    };
-    state_machine.restore(last, &mut *wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?)?;
-    *applied = last.index;
-    if !state_machine.is_durable() {
-        return Ok(recovered);
+impl<S: StateMachine> Applier<S> {
+    /// Prepares the state machine for the start. It begins with its own stored state, or with `snapshot` if
+    /// that contains more. Raises `applied` to the last entry that need not be applied again.
+    pub(crate) fn recover(
+        &mut self,
+        log: &dyn Storage,
+        snapshot: Option<Snapshot>,
+        applied: &mut LogIndex,
+    ) -> Result<(), StartError> {
+        let stored = self.state_machine.recover().map_err(StateError::new)?;
+        self.is_durable = stored.is_some();
+        self.applied_id = stored.unwrap_or_default();
+        self.last_seen = self.applied_id.index;
+        match snapshot.filter(|snapshot| snapshot.last.index > self.last_seen) {
+            Some(snapshot) => match checkpoint_index(&snapshot).map_err(StorageError::Io)? {
+                Some(synced) if synced > self.last_seen => {
+                    return Err(StartError::StateLost { applied: self.last_seen, log: snapshot.last.index });
+                }
+                Some(_) => self.applied_id = snapshot.last,
+                None if snapshot.last.index > *applied => self.restore(snapshot.last, &snapshot.data)?,
+                None => {}
+            },
+            None => require_entry(log, self.applied_id)?,
+        }
+        *applied = (*applied).max(self.applied_id.index.min(log.last_index()?));
+        self.activity.on_applied(self.applied_id.index.max(*applied));
+        Ok(())
     }
-    state_machine.sync()?;
-    Ok(last)
 }
 
-/// Returns the last entry that the state machine's own stored state contains, and checks that it fits the log.
-fn recover(
-    state_machine: &mut impl Machine,
-    log: &dyn Storage,
-    stored: Option<&Snapshot>,
-) -> Result<EntryId, StartError> {
-    let recovered = state_machine.recover()?;
-    let stored_last = stored.map(|stored| stored.last).unwrap_or_default();
-    if recovered.index < stored_last.index {
-        let has_checkpoint_marker = stored
-            .map_or(Ok(false), |stored| wait_for_descriptor(|| is_checkpoint_marker(&stored.data)))
-            .map_err(StorageError::Io)?;
-        // If there is a real snapshot, the state machine can be restored from it.
-        return if has_checkpoint_marker {
-            Err(StartError::StateLost { applied: recovered.index, log: stored_last.index })
-        } else {
-            Ok(recovered)
-        };
-    }
-    // If the log has lost entries at its end, the state may be ahead of it. The leader will send these entries again.
-    let (last, has_lost_entries) = (log.last_index()?, log.initial_state()?.hard_state.has_lost_entries);
-    let is_of_log =
-        if recovered.index > last { has_lost_entries } else { log.term(recovered.index)? == recovered.term };
-    if is_of_log {
-        Ok(recovered)
+/// Checks that a stored state with the last entry `id` belongs to this log.
+fn require_entry(log: &dyn Storage, id: EntryId) -> Result<(), StartError> {
+    let last = log.last_index()?;
+    let is_of_log = if id.index > last {
+        // The state may be ahead of such a log. The leader will send these entries again.
+        log.initial_state()?.hard_state.has_lost_entries
     } else {
-        Err(StartError::StateOfAnotherLog { applied: recovered.index, log: last })
-    }
+        log.term(id.index)? == id.term
+    };
+    if is_of_log { Ok(()) } else { Err(StartError::StateOfAnotherLog { applied: id.index, log: last }) }
 }

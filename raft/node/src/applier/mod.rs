@@ -6,7 +6,6 @@
 
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
-pub(crate) mod machine;
 pub(crate) mod pool;
 mod time_slice;
 
@@ -22,18 +21,22 @@ use std::{
 use self::{
     activity::{Activity, Call},
     checkpoint::checkpoint_marker,
-    machine::{Machine, MachineStatus},
     time_slice::TimeSlice,
 };
 use crate::{
-    consensus::{Entries, Entry, EntryId, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn},
-    driver::snapshots::{Export, SnapshotPlan, SnapshotTask},
+    BoxError, RestoreError, StartError, StateError, StateMachine,
+    consensus::{
+        Entries, Entry, EntryId, EntryKind, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn,
+    },
+    driver::snapshots::{SnapshotPlan, SnapshotTask},
     env::{Instant, sync::Mutex},
     error::{Component, StopReason, panic_message},
+    extension::Report,
     main_loop::{
         job_queue::JobQueue,
         thread_role::{THREAD_ROLE, ThreadRole},
     },
+    node::export::Export,
     request::{
         batch::Waiter,
         outcome::{Outcome, RefusalReason, UnknownReason},
@@ -72,7 +75,7 @@ pub(crate) struct ApplyReport {
     /// The index of the last entry that the state machine contains, if it has changed.
     pub(crate) applied: Option<LogIndex>,
     /// The status of the state machine. It is set only together with `applied`.
-    pub(crate) status: MachineStatus,
+    pub(crate) status: Report,
     /// Why the applier is halted, if it is.
     pub(crate) failure: Option<Arc<Failure>>,
     pub(crate) entries: u64,
@@ -100,7 +103,7 @@ pub(crate) struct Waiters {
 }
 
 /// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
-pub(crate) struct Applier<S: Machine> {
+pub(crate) struct Applier<S: StateMachine> {
     state_machine: S,
     pub(super) waiters: Arc<Mutex<Waiters>>,
     /// The entries for which there was no time yet.
@@ -112,7 +115,13 @@ pub(crate) struct Applier<S: Machine> {
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
     /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
-    applied_id: EntryId,
+    pub(crate) applied_id: EntryId,
+    /// The last entry of which the state machine knows. Most are told only of commands and snapshots.
+    last_seen: LogIndex,
+    /// Whether the state machine [stores its state itself](StateMachine::recover).
+    pub(crate) is_durable: bool,
+    /// See [`Options::epoch`](crate::Options::epoch).
+    epoch: u64,
     pub(super) activity: Arc<Activity>,
     /// Whether entries were applied since the end of the last batch.
     is_in_batch: bool,
@@ -132,7 +141,7 @@ pub(crate) trait AnyApplier: Send {
     fn has_backlog(&self) -> bool;
 }
 
-impl<S: Machine> AnyApplier for Applier<S> {
+impl<S: StateMachine> AnyApplier for Applier<S> {
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
         let end = catch_unwind(AssertUnwindSafe(|| self.run_slice(queue, slice)));
         self.activity.end();
@@ -149,11 +158,8 @@ impl<S: Machine> AnyApplier for Applier<S> {
     }
 }
 
-impl<S: Machine> Applier<S> {
-    /// `applied_id` is the last entry that the state machine has stored itself.
-    pub(crate) fn new(state_machine: S, applied_id: EntryId) -> Self {
-        let activity = Arc::<Activity>::default();
-        activity.on_applied(applied_id.index);
+impl<S: StateMachine> Applier<S> {
+    pub(crate) fn new(state_machine: S, epoch: u64) -> Self {
         Self {
             state_machine,
             waiters: Arc::default(),
@@ -161,15 +167,41 @@ impl<S: Machine> Applier<S> {
             is_awaited: false,
             outcomes: Vec::new(),
             applying: None,
-            applied_id,
-            activity,
+            applied_id: EntryId::ZERO,
+            last_seen: LogIndex::ZERO,
+            is_durable: false,
+            epoch,
+            activity: Arc::default(),
             is_in_batch: false,
         }
     }
 
     /// Returns the state machine in its current state.
+    #[cfg(test)]
     pub(crate) const fn state_machine(&self) -> &S {
         &self.state_machine
+    }
+
+    pub(crate) fn report(&mut self) -> Report {
+        self.state_machine.extension().map(|extension| extension.report()).unwrap_or_default()
+    }
+
+    fn failure(&mut self) -> Option<&Arc<Failure>> {
+        self.state_machine.extension()?.failure()
+    }
+
+    fn sync(&mut self) -> Result<(), StateError> {
+        if self.is_durable { self.state_machine.sync().map_err(StateError::new) } else { Ok(()) }
+    }
+
+    fn restore(&mut self, last: EntryId, data: &SnapshotData) -> Result<(), StartError> {
+        let open = || wait_for_descriptor(|| data.open());
+        let mut contents = Component::Storage.call(open).map_err(StorageError::Io)?;
+        self.state_machine.restore(last, &mut *contents).map_err(RestoreError::new)?;
+        self.applied_id = last;
+        self.last_seen = last.index;
+        self.state_machine.end_batch().map_err(StateError::new)?;
+        Ok(self.sync()?)
     }
 
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
@@ -206,9 +238,9 @@ impl<S: Machine> Applier<S> {
                 self.execute(stop, &mut report)?;
             }
         }
-        report.failure = self.state_machine.failure().cloned();
+        report.failure = self.failure().cloned();
         if report.applied.is_some() {
-            report.status = self.state_machine.status();
+            report.status = self.report();
         }
         Ok(report)
     }
@@ -229,11 +261,12 @@ impl<S: Machine> Applier<S> {
             ApplyJob::Export { last, membership, waiter } => {
                 self.waiters.lock().current = Some(waiter);
                 self.begin(Call::Snapshot, report)?;
-                let outcome = match self.state_machine.failure().map(|failure| failure.index) {
+                let outcome = match self.failure().map(|failure| failure.index) {
                     Some(index) => Outcome::refused(RefusalReason::StateMachineFailed { index }, None),
                     None => Outcome::Applied(Export {
                         last,
                         membership: *membership,
+                        epoch: self.epoch.max(self.report().epoch),
                         write: self.copy(last, true)?,
                     }),
                 };
@@ -244,10 +277,7 @@ impl<S: Machine> Applier<S> {
                 self.begin(Call::Restore, report)?;
                 // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
                 if last >= self.applied_id {
-                    let mut contents = wait_for_descriptor(|| data.open()).map_err(StorageError::Io)?;
-                    self.state_machine.restore(last, &mut *contents)?;
-                    self.applied_id = last;
-                    self.state_machine.sync()?;
+                    self.restore(last, &data)?;
                     self.activity.on_applied(last.index);
                     report.restored += 1;
                 }
@@ -262,7 +292,7 @@ impl<S: Machine> Applier<S> {
             }
             ApplyJob::Sync | ApplyJob::Stop => {
                 self.begin(Call::Sync, report)?;
-                self.state_machine.sync()?;
+                self.sync()?;
             }
         }
         Ok(())
@@ -284,26 +314,29 @@ impl<S: Machine> Applier<S> {
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
     /// the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<WriteSnapshotFn, StopReason> {
-        if self.state_machine.failure().is_some() {
+        if self.failure().is_some() {
             // The driver did not know of the failure yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
         }
-        if self.state_machine.is_durable() && plan.saver.is_some() {
-            self.state_machine.sync()?;
-            return Ok(checkpoint_marker());
+        if self.is_durable && plan.saver.is_some() {
+            self.sync()?;
+            return Ok(checkpoint_marker(plan.last.index, self.last_seen));
         }
         self.copy(plan.last, false)
     }
 
     /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
     /// itself, it syncs first, so that its files contain the whole state.
-    fn copy(&mut self, last: EntryId, is_backup: bool) -> Result<WriteSnapshotFn, StopReason> {
+    fn copy(&mut self, last: EntryId, is_export: bool) -> Result<WriteSnapshotFn, StopReason> {
         if last < self.applied_id {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
-        self.state_machine.sync()?;
-        Ok(self.state_machine.snapshot(is_backup))
+        self.sync()?;
+        if is_export && let Some(write) = self.state_machine.extension().and_then(|it| it.export()) {
+            return Ok(write);
+        }
+        Ok(self.state_machine.snapshot())
     }
 
     /// Applies entries of the backlog until the slice is over.
@@ -344,16 +377,30 @@ impl<S: Machine> Applier<S> {
     /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply it after a restart.
     fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
         debug_assert!(self.applying < Some(entry.id.index), "entries are applied in the order of the log");
-        self.applying = Some(entry.id.index);
-        let response = self.state_machine.apply(entry)?;
-        let failed_at = self.state_machine.failure().map(|failure| failure.index);
-        if failed_at.is_none() {
-            self.applied_id = entry.id;
-            // This also shows that a long batch makes progress.
-            self.activity.on_applied(entry.id.index);
+        let index = entry.id.index;
+        self.applying = Some(index);
+        let result = if self.failure().is_none() { self.call_apply(entry) } else { Ok(None) };
+        if let Some(failure) = self.failure() {
+            return Ok(Outcome::Unknown(UnknownReason::StateMachineFailed { index: failure.index }));
         }
-        let index = failed_at.unwrap_or_default();
-        Ok(response.map_or(Outcome::Unknown(UnknownReason::StateMachineFailed { index }), Outcome::Applied))
+        let response = result.map_err(|error| match error.downcast() {
+            Ok(error) => StopReason::UnknownCommand { index, error: Arc::new(*error) },
+            Err(error) => StateError::new(error).into(),
+        })?;
+        self.applied_id = entry.id;
+        // This also shows that a long batch makes progress.
+        self.activity.on_applied(index);
+        // No client waits for an entry without a response.
+        Ok(response.map_or(Outcome::Unknown(UnknownReason::Undecided), Outcome::Applied))
+    }
+
+    fn call_apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, BoxError> {
+        let is_intercepted = self.state_machine.extension().map_or(Ok(false), |it| it.intercept(entry))?;
+        if !is_intercepted && entry.kind() != EntryKind::Normal {
+            return Ok(None);
+        }
+        self.last_seen = entry.id.index;
+        if is_intercepted { Ok(None) } else { self.state_machine.apply(entry.id, entry.data()).map(Some) }
     }
 
     /// Ends the batch, and then passes the responses to the clients.
@@ -361,7 +408,7 @@ impl<S: Machine> Applier<S> {
         if !std::mem::take(&mut self.is_in_batch) {
             return Ok(());
         }
-        self.state_machine.end_batch()?;
+        self.state_machine.end_batch().map_err(StateError::new)?;
         report.batches += 1;
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
         // Release the lock before the clients get their outcomes, because a callback may take long.

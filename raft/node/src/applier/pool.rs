@@ -15,7 +15,8 @@ use std::{
 };
 
 use crate::{
-    applier::{AnyApplier, Applier, ApplyJob, Waiters, machine::Machine},
+    StateMachine,
+    applier::{AnyApplier, Applier, ApplyJob, Waiters},
     env::{
         Instant,
         sync::{Condvar, Mutex, unlocked},
@@ -76,7 +77,11 @@ struct State {
 }
 
 impl ApplyTask {
-    pub(crate) fn new<S: Machine>(applier: Applier<S>, node: Arc<Shared>, alive: LatchGuard) -> Arc<Self> {
+    pub(crate) fn new<S: StateMachine>(
+        applier: Applier<S>,
+        node: Arc<Shared>,
+        alive: LatchGuard,
+    ) -> Arc<Self> {
         let waiters = Arc::clone(&applier.waiters);
         let applier = Mutex::new(Some((Box::new(applier) as _, alive)));
         Arc::new(Self { queue: JobQueue::new(), waiters, applier, node, was_slow: AtomicBool::new(false) })

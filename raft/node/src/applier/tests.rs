@@ -16,7 +16,7 @@ use super::*;
 use crate::{
     Ticket,
     consensus::Entry,
-    state_machine::{RestoreError, StateMachine, UnknownCommand},
+    state_machine::{BoxError, StateMachine, UnknownCommand},
     tests::{Extended, many, one, queue_of},
 };
 
@@ -33,20 +33,16 @@ impl StateMachine for Counter {
     type Query = ();
     type Answer = usize;
 
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<usize, BoxError> {
         assert_ne!(&**command, b"panic", "it was told to");
+        if &**command == b"newer" {
+            return Err(UnknownCommand::new("it is of a newer version").into());
+        }
         if &**command == b"slow" {
             std::thread::sleep(SLOW);
         }
         self.count += 1;
-        self.count
-    }
-
-    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<usize, UnknownCommand> {
-        if &**command == b"newer" {
-            return Err(UnknownCommand::new("it is of a newer version"));
-        }
-        Ok(StateMachine::apply(self, index, command))
+        Ok(self.count)
     }
 
     fn query(&self, (): ()) -> usize {
@@ -57,8 +53,8 @@ impl StateMachine for Counter {
         Box::new(|_| Ok(()))
     }
 
-    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        Err(RestoreError::new("of another version"))
+    fn restore(&mut self, _last: EntryId, _snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        Err(BoxError::from("of another version"))
     }
 }
 
@@ -69,7 +65,7 @@ fn client() -> (Waiter, Ticket<usize>) {
 }
 
 fn applier() -> Applier<Counter> {
-    Applier::new(Counter::default(), EntryId::ZERO)
+    Applier::new(Counter::default(), 0)
 }
 
 /// Returns the job for entries with these commands, beginning at index `first`.
@@ -139,7 +135,7 @@ fn consecutive_apply_jobs_form_one_batch_that_ends_before_responses() {
         waiter
     };
     let jobs = [apply(1, &["a"], vec![(1, tell(1))]), apply(2, &["b"], vec![(2, tell(2))])];
-    let report = Applier::new(counter, EntryId::ZERO).run_all(jobs).unwrap();
+    let report = Applier::new(counter, 0).run_all(jobs).unwrap();
     assert_eq!((report.batches, ended.try_iter().collect::<Vec<_>>()), (1, vec![1, 1]));
 }
 

@@ -6,15 +6,14 @@ use slog::info;
 
 use super::context::Context;
 use crate::{
+    StateMachine,
     applier::{
         Applier, ApplyJob, ApplyReport,
         activity::{Activity, Call},
-        machine::Machine,
     },
     consensus::{Entries, EntryId, LogIndex, Ready, Snapshot, StateRole},
     health::{Kind, raise},
     request::batch::Waiter,
-    state_machine::SessionUsage,
     status::failure::Failure,
 };
 
@@ -25,11 +24,9 @@ pub(crate) struct Dispatch {
     pub(crate) last: EntryId,
     /// The index of the last entry that the state machine contains, as of the applier's last report.
     pub(crate) applied: LogIndex,
-    /// Why the applier is [halted](crate::applier::machine), if it is.
+    /// Why the applier is [halted](crate::extension), if it is.
     pub(super) failure: Option<Arc<Failure>>,
-    /// What the sessions use, as of the same report.
-    pub(super) session_usage: Option<SessionUsage>,
-    /// Whether the state machine [stores its state itself](Machine::is_durable).
+    /// Whether the state machine [stores its state itself](StateMachine::recover).
     pub(super) is_durable: bool,
     /// If it does: the number of ticks since it got the first entries that it has not been told to sync.
     unsynced_ticks: Option<u32>,
@@ -44,14 +41,13 @@ pub(crate) struct Dispatch {
 
 impl Dispatch {
     /// `applied` is the last entry that the state machine contains at the start.
-    pub(super) fn new<S: Machine>(applier: &Applier<S>, applied: EntryId) -> Self {
-        let is_durable = applier.state_machine().is_durable();
+    pub(super) fn new<S: StateMachine>(applier: &Applier<S>, applied: EntryId) -> Self {
+        let is_durable = applier.is_durable;
         Self {
             jobs: Vec::new(),
             last: applied,
             applied: applied.index,
             failure: None,
-            session_usage: applier.state_machine().status().session_usage,
             is_durable,
             // The previous process may have ended between a commit and its sync.
             unsynced_ticks: is_durable.then_some(0),
@@ -94,7 +90,7 @@ impl Dispatch {
         if let Some(index) = report.applied {
             debug_assert!(index >= self.applied, "the applied index never decreases");
             debug_assert!(index <= self.last.index, "the applier reports only entries that it was given");
-            (self.applied, self.session_usage) = (index, report.status.session_usage);
+            self.applied = index;
         }
     }
 

@@ -19,11 +19,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
-use crate::{
-    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
-    state_machine::Timestamp,
-};
+use crate::consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term};
 
 /// The shortest interval at which a leader writes timestamps while no command comes.
 const REFRESH_MIN: Duration = Duration::from_secs(5);
@@ -32,9 +30,33 @@ const REFRESH_MIN: Duration = Duration::from_secs(5);
 /// a day writes about a hundred timestamps, and no lease is delayed by more than this fraction of its length.
 const REFRESH_DIVISOR: u32 = 10;
 
+/// The time at which a leader has added a command to the log, by that leader's monotonic clock.
+///
+/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than the last
+/// command of the terms before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Timestamp {
+    /// The leader's term.
+    pub term: Term,
+    /// The milliseconds that this leader has counted, rounded down.
+    pub elapsed_ms: u64,
+}
+
+impl Timestamp {
+    /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier command in the
+    /// same log.
+    pub fn ms_since(self, earlier: Self) -> u64 {
+        if self.term == earlier.term {
+            self.elapsed_ms.saturating_sub(earlier.elapsed_ms)
+        } else {
+            self.elapsed_ms
+        }
+    }
+}
+
 /// The clock with which a node measures the log's time. It stands still while the node knows no leader.
 pub struct LogClock {
-    stamp: fn(Bytes, Timestamp) -> Bytes,
+    stamp: Box<dyn Fn(Bytes, Timestamp) -> Bytes + Send>,
     time_command: fn() -> Bytes,
     is_request: fn(&Bytes) -> bool,
     /// The last reading of the machine's monotonic clock.
@@ -58,12 +80,12 @@ impl LogClock {
     /// `stamp` writes a timestamp into a command, in place of any other. `time_command` returns a command that only carries one.
     /// `is_request` is false for a command that a server adds by itself, with which the group still counts as idle.
     pub fn new(
-        stamp: fn(Bytes, Timestamp) -> Bytes,
+        stamp: impl Fn(Bytes, Timestamp) -> Bytes + Send + 'static,
         time_command: fn() -> Bytes,
         is_request: fn(&Bytes) -> bool,
     ) -> Self {
         Self {
-            stamp,
+            stamp: Box::new(stamp),
             time_command,
             is_request,
             read_at: Duration::ZERO,

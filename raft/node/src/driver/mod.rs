@@ -36,13 +36,15 @@ use self::{
     writes::Writes,
 };
 use crate::{
-    applier::{Applier, ApplyReport, checkpoint::recover_checkpoint, machine::Machine},
+    StateMachine,
+    applier::{Applier, ApplyReport},
     consensus::{
         Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, StateRole, Storage,
         StorageError, StorageWriter,
     },
     env::sync::Mutex,
     error::StartError,
+    extension::Setup,
     group::GroupId,
     health::Conditions,
     node::options::Options,
@@ -70,14 +72,14 @@ pub(crate) struct Driver {
     pub(super) snapshots: Snapshots,
     pub(super) contacts: Contacts,
     pub(super) guards: GuardIssuer,
-    /// `None` unless the state machine [measures time](Machine::log_clock).
+    /// `None` unless the state machine [measures time](crate::extension::Setup::clock).
     pub(super) log_clock: Option<LogClock>,
     pub(super) storage_reads: Arc<StorageReads>,
 }
 
 impl Driver {
     /// Opens a node with the state that is in `storage`. If there is a snapshot, the state machine is restored from it,
-    /// unless it [stores its state itself](Machine::is_durable) and that contains as much.
+    /// unless it [stores its state itself](StateMachine::recover) and that contains as much.
     ///
     /// # Errors
     /// [`StartError`] if the configuration is not valid, or the storage cannot be read or is
@@ -85,7 +87,7 @@ impl Driver {
     ///
     /// # Panics
     /// If the state machine panics while it is restored.
-    pub(crate) fn open<S: Machine>(
+    pub(crate) fn open<S: StateMachine>(
         mut config: Config,
         options: Options,
         mut state_machine: S,
@@ -96,8 +98,11 @@ impl Driver {
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
-        let recovered = recover_checkpoint(&mut state_machine, &log, snapshot, &mut config.applied)?;
-        let superseded = (recovered.index > snapshot_index).then_some(snapshot_index);
+        let setup = state_machine.extension().map(|extension| extension.setup(&context.options));
+        let Setup { check, clock: log_clock } = setup.transpose()?.unwrap_or_default();
+        let mut applier = Applier::new(state_machine, context.options.epoch);
+        applier.recover(&log, snapshot, &mut config.applied)?;
+        let superseded = (applier.applied_id.index > snapshot_index).then_some(snapshot_index);
         let (seed, copies) = (config.seed, StreamedSnapshots::default());
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
@@ -107,12 +112,9 @@ impl Driver {
             reads: Arc::clone(&storage_reads),
         };
         let raw = RawNode::new(config, streaming, context.logger().clone())?;
-        let index = raw.status().applied;
+        let index = raw.applied();
         let applied = EntryId { term: log.term(index)?, index };
-        let guards = GuardIssuer::new(&context, state_machine.status().epoch);
-        let (check, log_clock) = (state_machine.check(), state_machine.log_clock());
-        let applier = Applier::new(state_machine, recovered);
-        applier.activity.on_applied(index);
+        let guards = GuardIssuer::new(&context, applier.report().epoch);
         let commit = raw.hard_state().commit;
         let mut dispatch = Dispatch::new(&applier, applied);
         let mut compaction = Compaction::new(&context.options, seed, snapshot_index);
@@ -126,11 +128,18 @@ impl Driver {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
             dispatch,
-            proposals: Proposals::new(applied, check),
+            proposals: Proposals::new(applied, check.unwrap_or(S::check)),
             reads: Reads::default(),
             membership: MembershipChanges::new(commit),
             transfers: Transfers::default(),
-            snapshots: Snapshots { compaction, saver, copies, task: None, has_warned: false },
+            snapshots: Snapshots {
+                compaction,
+                saver,
+                copies,
+                task: None,
+                has_warned: false,
+                requests: Vec::new(),
+            },
             contacts: Contacts::default(),
             guards,
             log_clock,
@@ -273,7 +282,6 @@ impl Driver {
             readys_being_written: self.writes.len(),
             entries_being_applied: self.dispatch.last.index.0.saturating_sub(self.dispatch.applied.0),
             is_storage_full: self.writes.is_full(),
-            session_usage: self.dispatch.session_usage,
             counters: self.context.counters,
             is_quiesced: false,
             last_heard: self.contacts.last_heard(&self.context),

@@ -10,11 +10,12 @@ use bytes::Bytes;
 
 use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::PendingProposals};
 use crate::{
-    applier::machine::Check,
     consensus::{
         Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode, StateRole,
         Term, {self},
     },
+    error::Component,
+    extension::Check,
     health::event,
     request::{
         batch::Waiter,
@@ -213,7 +214,8 @@ impl Proposals {
         let mut sequences = Vec::new();
         for batch in consensus::Proposal::batches(&std::mem::take(proposals)) {
             let mut commands = batch.iter().filter(|proposal| proposal.kind == EntryKind::Normal);
-            let Err(error) = commands.try_for_each(|command| (self.check)(&command.data)) else {
+            let check = || commands.try_for_each(|command| (self.check)(&command.data));
+            let Err(error) = Component::StateMachine.call(check) else {
                 proposals.extend_from_slice(batch);
                 continue;
             };

@@ -68,7 +68,6 @@ impl<S> Handle<S> {
 
     /// Changes the membership `from` the given one to these members at once. If they are the same, the ticket only waits until
     /// the membership is settled.
-    #[doc(hidden)]
     pub fn replace_membership(
         &self,
         from: &Membership,

@@ -4,7 +4,7 @@ mod membership;
 pub(crate) mod shared;
 pub(crate) mod status_changes;
 
-use std::{any::Any, fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use self::status_changes::StatusChanges;
 use crate::{
     applier::activity::Call,
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
-    driver::{proposals::Proposal, reads::Read, snapshots::Export},
+    driver::{proposals::Proposal, reads::Read},
     env::Instant,
     error::StopReason,
     handle::shared::Shared,
@@ -22,6 +22,7 @@ use crate::{
         Encoder, MetricSource, Metrics,
         node::{NodeMetrics, RequestMetrics, Totals},
     },
+    node::export::Export,
     quiesce::QuiesceSignal,
     request::{
         batch::{Outcomes, Waiter},
@@ -106,7 +107,11 @@ impl<S: StateMachine> Handle<S> {
 
     /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
-        self.query_any(query, consistency)
+        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
+        if let Some(waiter) = waiter {
+            self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
+        }
+        ticket
     }
 }
 
@@ -122,6 +127,43 @@ impl<S> Handle<S> {
     /// its disk, and does not change its log. The caller's thread [writes](Export::write) the copy.
     pub fn export(&self) -> Ticket<Export> {
         self.export_at(Consistency::Linearizable)
+    }
+
+    /// Makes a snapshot of this node's state now, and compacts its log. The outcome is the index of the last
+    /// entry in the snapshot, when that is durable. It contains all that this node had applied at the call.
+    pub fn snapshot(&self) -> Ticket<LogIndex> {
+        self.request(Request::Snapshot)
+    }
+
+    /// Returns the id of the node.
+    pub fn id(&self) -> NodeId {
+        self.shared.id
+    }
+
+    /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is lost, ask
+    /// for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
+    pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
+        let (completion, ticket) = self.ticket();
+        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
+        self.shared.request(Request::Read(Read { query: None, consistency, waiter }));
+        ticket
+    }
+
+    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
+    /// call do not depend on later entries.
+    pub fn last_applied(&self) -> LogIndex {
+        self.shared.activity.last_applied()
+    }
+
+    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::Host) together.
+    pub fn totals(&self) -> Totals {
+        self.shared.metrics.totals()
+    }
+
+    /// Tells the node to transfer its leadership and then stop, without waiting for it. Use this to stop many
+    /// nodes at the same time.
+    pub fn begin_stop(&self) {
+        self.shared.to_loop.control(Control::TransferAndStop);
     }
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
@@ -180,40 +222,6 @@ impl<S> Handle<S> {
         self.shared.stop_reason()
     }
 
-    /// `T` must be the type of the state machine's responses.
-    #[doc(hidden)]
-    pub fn propose_batch<T: Send + 'static, R: Send + 'static>(
-        &self,
-        commands: Vec<Bytes>,
-        term: Option<Term>,
-        convert: fn(Outcomes<T>) -> Outcome<R>,
-    ) -> Ticket<R> {
-        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
-        // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
-        // can do that in parallel.
-        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
-        match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
-            Some(request) if is_known => self.shared.request(request),
-            Some(request) => self.shared.refuse(request, RefusalReason::UnknownCommand),
-            None => {}
-        }
-        ticket
-    }
-
-    /// `T` must be the type of the answers of the state machine, and `query` one of its queries.
-    #[doc(hidden)]
-    pub fn query_any<T: Send + 'static>(
-        &self,
-        query: impl Any + Send,
-        consistency: Consistency,
-    ) -> Ticket<T> {
-        let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
-        if let Some(waiter) = waiter {
-            self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
-        }
-        ticket
-    }
-
     /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once, and has no waiter.
     fn waiter<T: Send + 'static, R: Send + 'static>(
         &self,
@@ -244,15 +252,25 @@ impl<S> Handle<S> {
 /// What a server needs from its nodes.
 #[doc(hidden)]
 impl<S> Handle<S> {
-    pub fn id(&self) -> NodeId {
-        self.shared.id
-    }
-
-    /// Like [`export`](Self::export). `consistency` says how current the copy must be.
-    pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
-        let (completion, ticket) = self.ticket();
-        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
-        self.shared.request(Request::Read(Read { query: None, consistency, waiter }));
+    /// Proposes commands together. `convert` makes the ticket's outcome from theirs.
+    pub fn propose_batch<R: Send + 'static>(
+        &self,
+        commands: Vec<Bytes>,
+        term: Option<Term>,
+        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+    ) -> Ticket<R>
+    where
+        S: StateMachine,
+    {
+        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
+        // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
+        // can do that in parallel.
+        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
+        match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
+            Some(request) if is_known => self.shared.request(request),
+            Some(request) => self.shared.refuse(request, RefusalReason::UnknownCommand),
+            None => {}
+        }
         ticket
     }
 
@@ -270,12 +288,6 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
-    /// call do not depend on later entries.
-    pub fn last_applied(&self) -> LogIndex {
-        self.shared.activity.last_applied()
-    }
-
     /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
     pub fn current_call(&self) -> Option<(Call, u64)> {
         self.shared.activity.current()
@@ -287,7 +299,7 @@ impl<S> Handle<S> {
         self.shared.activity.role().needs_this_thread()
     }
 
-    fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
+    pub(crate) fn ticket<T>(&self) -> (Completion<T>, Ticket<T>) {
         Completion::ticket_of(self.shared.activity.role())
     }
 
@@ -299,17 +311,6 @@ impl<S> Handle<S> {
     /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
     pub fn collect_host(&self, out: &mut Encoder<'_>) {
         self.shared.metrics.collect(out);
-    }
-
-    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::Host) together.
-    pub fn totals(&self) -> Totals {
-        self.shared.metrics.totals()
-    }
-
-    /// Tells the node to transfer its leadership and then stop, without waiting for it. A server uses this to stop many
-    /// nodes at the same time.
-    pub fn begin_stop(&self) {
-        self.shared.to_loop.control(Control::TransferAndStop);
     }
 
     /// Stops the node for this reason.

@@ -9,11 +9,12 @@ use std::{
 };
 
 use crate::{
-    applier::{activity::Activity, machine::Check},
+    applier::activity::Activity,
     consensus::{NodeId, StateRole},
     driver::Driver,
     env::sync::Mutex,
     error::StopReason,
+    extension::Check,
     leadership::guard::SharedGuard,
     main_loop::{
         clock::SystemClock,

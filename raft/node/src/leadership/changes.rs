@@ -61,7 +61,6 @@ impl LeadershipChanges {
     }
 
     /// Returns whether there will be no more changes.
-    #[doc(hidden)]
     pub fn has_ended(&self) -> bool {
         self.held.is_none() && self.node.stop_reason().is_some()
     }

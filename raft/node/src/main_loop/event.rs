@@ -44,6 +44,7 @@ pub(crate) enum Request {
     Read(Read),
     ChangeMembership(Box<MembershipChange>),
     TransferLeader(NodeId, Completion<()>),
+    Snapshot(Completion<LogIndex>),
     Pause(Duration, Completion<LogIndex>),
 }
 
@@ -97,7 +98,9 @@ impl Request {
             }
             Self::ChangeMembership(change) => change.completion.complete(Outcome::refused(reason, leader)),
             Self::TransferLeader(_, completion) => completion.complete(Outcome::refused(reason, leader)),
-            Self::Pause(_, completion) => completion.complete(Outcome::refused(reason, leader)),
+            Self::Snapshot(completion) | Self::Pause(_, completion) => {
+                completion.complete(Outcome::refused(reason, leader))
+            }
         }
     }
 }

@@ -109,7 +109,8 @@ impl RunningNode {
             self.driver.log_clock.iter_mut().for_each(|log_clock| log_clock.advance(clock.now()));
             self.driver.propose();
         }
-        let Driver { raw, context, proposals, reads, membership, transfers, dispatch, .. } = &mut self.driver;
+        let Driver { raw, context, proposals, reads, membership, transfers, dispatch, snapshots, .. } =
+            &mut self.driver;
         if transfers.is_stopping() {
             // The node waits for the requests that it has accepted, and that must end under a steady load too.
             return self.shared.refuse(request, RefusalReason::Stopped);
@@ -122,6 +123,7 @@ impl RunningNode {
                 membership.propose(*change, raw, dispatch.last.index, context);
             }
             Request::TransferLeader(to, completion) => transfers.request(to, completion, raw, context),
+            Request::Snapshot(completion) => snapshots.requests.push((dispatch.last.index, completion)),
             Request::Pause(time, completion) => proposals.pause(time, completion, raw, context),
         }
     }
@@ -166,10 +168,11 @@ impl RunningNode {
 
     /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
     pub(crate) fn expire_stalled_requests(&mut self) {
-        let Driver { raw, context, dispatch, proposals, reads, .. } = &mut self.driver;
+        let Driver { raw, context, dispatch, proposals, reads, snapshots, .. } = &mut self.driver;
         if !dispatch.has_timed_out(raw.role(), context) {
             return;
         }
+        snapshots.refuse_requests();
         let waiters = self.applier.take_waiters();
         for (_, waiter) in waiters.commands {
             proposals.dispatched -= waiter.count();
@@ -187,7 +190,9 @@ impl RunningNode {
             return Ok(());
         }
         self.is_flush_due = true;
-        call_transport(|| self.transport.enqueue(&mut self.driver.outbox))
+        call_transport(|| self.transport.enqueue(&mut self.driver.outbox))?;
+        self.driver.outbox.clear();
+        Ok(())
     }
 
     pub(crate) fn flush(&mut self) -> Result<(), StopReason> {

@@ -88,8 +88,7 @@ impl<'a> Encoder<'a> {
     }
 
     /// Adds the conditions and the events of a server or a node.
-    #[doc(hidden)]
-    pub fn conditions(&mut self, conditions: &Conditions) {
+    pub(crate) fn conditions(&mut self, conditions: &Conditions) {
         let help = "What is wrong with this server now, by `condition` and `severity`: the number of groups or peers that have it";
         let labelled = |(kind, severity, count): (Kind, Severity, u64)| {
             (

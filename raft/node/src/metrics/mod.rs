@@ -5,7 +5,7 @@
 //!
 //! ```
 //! # use quorate_node::{
-//! #     Node, Options, RestoreError, consensus::{Config, LogIndex, MemStorage, NodeId, WriteSnapshotFn},
+//! #     Node, Options, BoxError, consensus::{Config, EntryId, MemStorage, NodeId, WriteSnapshotFn},
 //! #     transport::MemNetwork,
 //! # };
 //! # use quorate_node::StateMachine;
@@ -15,10 +15,10 @@
 //! #     type Response = ();
 //! #     type Query = ();
 //! #     type Answer = ();
-//! #     fn apply(&mut self, _: LogIndex, _: &Bytes) {}
+//! #     fn apply(&mut self, _: EntryId, _: &Bytes) -> Result<(), BoxError> { Ok(()) }
 //! #     fn query(&self, (): ()) {}
 //! #     fn snapshot(&self) -> WriteSnapshotFn { Box::new(|_| Ok(())) }
-//! #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
+//! #     fn restore(&mut self, _last: EntryId, _: &mut dyn std::io::Read) -> Result<(), BoxError> { Ok(()) }
 //! # }
 //! # let network = MemNetwork::new();
 //! # let node = Node::start(

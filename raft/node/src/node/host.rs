@@ -12,10 +12,7 @@ use std::{
 use slog::{Logger, o};
 
 use crate::{
-    applier::{
-        machine::Machine,
-        pool::{ApplierPool, ApplyTask},
-    },
+    applier::pool::{ApplierPool, ApplyTask},
     consensus::{Config, Storage as _, StorageWriter, Term},
     driver::{Driver, memory_budget::MemoryBudget},
     env::{
@@ -64,16 +61,16 @@ use crate::{
 ///
 /// ```
 /// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
-/// # use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, WriteSnapshotFn}};
+/// # use quorate_node::{BoxError, StateMachine, consensus::{EntryId, WriteSnapshotFn}};
 /// # struct Counter;
 /// # impl StateMachine for Counter {
 /// #     type Response = ();
 /// #     type Query = ();
 /// #     type Answer = ();
-/// #     fn apply(&mut self, _: LogIndex, _: &bytes::Bytes) {}
+/// #     fn apply(&mut self, _: EntryId, _: &bytes::Bytes) -> Result<(), BoxError> { Ok(()) }
 /// #     fn query(&self, (): ()) {}
 /// #     fn snapshot(&self) -> WriteSnapshotFn { Box::new(|_| Ok(())) }
-/// #     fn restore(&mut self, _: &mut dyn std::io::Read) -> Result<(), RestoreError> { Ok(()) }
+/// #     fn restore(&mut self, _last: EntryId, _: &mut dyn std::io::Read) -> Result<(), BoxError> { Ok(()) }
 /// # }
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -176,7 +173,6 @@ impl Host {
     }
 
     /// Returns this host for nodes that never quiesce.
-    #[doc(hidden)]
     pub fn without_quiescence(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }
@@ -210,7 +206,7 @@ impl Host {
 
     /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of conditions.
     #[doc(hidden)]
-    pub fn start_machine<S: Machine>(
+    pub fn start_machine<S: StateMachine>(
         &self,
         mut config: Config,
         options: Options,

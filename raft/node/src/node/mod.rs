@@ -1,5 +1,6 @@
 //! Starts and stops a node.
 
+pub(crate) mod export;
 pub(crate) mod host;
 pub(crate) mod options;
 pub(crate) mod validate;
@@ -125,7 +126,6 @@ impl<S> Node<S> {
     }
 
     /// Like [`stop`](Self::stop), but a thread that has not ended yet counts as hung at once.
-    #[doc(hidden)]
     pub fn stop_without_waiting(mut self) -> Result<(), StopReason> {
         self.threads.iter_mut().for_each(|threads| threads.timeouts = Default::default());
         self.stop()

@@ -88,9 +88,9 @@ pub struct Options {
 
     /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
-    /// If a cluster is set up again, for example from a backup, its terms begin at 1 again. Then give all nodes the
-    /// same greater epoch, such as the date (20270131). Otherwise the new tokens would be smaller than those that
-    /// resources have seen. A `Server` does this by itself.
+    /// A cluster that is set up again, for example from an [export](crate::Export::import), repeats terms of
+    /// the old one. So give all its nodes the same greater epoch, such as the date (20270131). Otherwise the
+    /// new tokens would be smaller than those that resources have seen. A `Server` does this by itself.
     pub epoch: u64,
 
     #[doc(hidden)]

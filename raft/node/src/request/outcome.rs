@@ -18,6 +18,17 @@ pub enum Outcome<T> {
     Unknown(UnknownReason),
 }
 
+/// An [`Outcome`] without a response.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// See [`Outcome::Refused`]. It is safe to try again.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// See [`Outcome::Unknown`]. The command may have taken effect.
+    #[error(transparent)]
+    Unknown(UnknownReason),
+}
+
 /// Why a request was refused, and which node to ask instead.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
@@ -27,7 +38,7 @@ pub struct Refusal {
     pub leader: Option<NodeId>,
 }
 
-quorate_consensus::debug_as_display!(Refusal, RefusalReason);
+quorate_consensus::debug_as_display!(RequestError, Refusal, RefusalReason);
 
 /// The reason why a request was refused.
 // Servers send the position of a variant, so the order must stay.
@@ -128,6 +139,10 @@ pub enum RefusalReason {
     #[error("leadership was not transferred: {0}")]
     #[serde(skip)]
     NotTransferred(TransferOutcome),
+    /// The [snapshot](crate::Handle::snapshot) was not made.
+    #[error("no snapshot was made: unless the node has just joined, its status and its log say why")]
+    #[serde(skip)]
+    SnapshotFailed,
 }
 
 /// The reason why it is not known whether a command took effect.
@@ -174,9 +189,18 @@ quorate_consensus::debug_as_display!(UnknownReason);
 impl<T> Outcome<T> {
     /// Returns the response or the answer, if there is one.
     pub fn applied(self) -> Option<T> {
+        self.into_result().ok()
+    }
+
+    /// Returns the response or the answer, for the operator `?`: `ticket.wait(timeout)?.into_result()?`.
+    ///
+    /// # Errors
+    /// [`RequestError`] says whether the request may have taken effect.
+    pub fn into_result(self) -> Result<T, RequestError> {
         match self {
-            Self::Applied(response) => Some(response),
-            Self::Refused(_) | Self::Unknown(_) => None,
+            Self::Applied(response) => Ok(response),
+            Self::Refused(refusal) => Err(RequestError::Refused(refusal)),
+            Self::Unknown(reason) => Err(RequestError::Unknown(reason)),
         }
     }
 
@@ -189,7 +213,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    #[doc(hidden)]
+    /// Returns the outcome of a request that was refused.
     pub const fn refused(reason: RefusalReason, leader: Option<NodeId>) -> Self {
         Self::Refused(Refusal { reason, leader })
     }
@@ -263,6 +287,7 @@ impl RefusalReason {
             | Self::ConfChange(_)
             | Self::Membership(_)
             | Self::Transfer(_)
+            | Self::SnapshotFailed
             | Self::NotTransferred(_) => false,
         }
     }

@@ -78,7 +78,6 @@ enum State<T> {
 
 impl<T> Ticket<T> {
     /// Returns the ticket of a request that was refused before it reached a node.
-    #[doc(hidden)]
     pub fn refused(reason: RefusalReason) -> Self {
         let (completion, ticket) = Completion::ticket();
         completion.complete(Outcome::refused(reason, None));

@@ -1,16 +1,16 @@
 //! The state machine, which the cluster replicates. The user of the library writes it.
 
-use std::{
-    error::Error,
-    io::{
-        Read, {self},
-    },
-};
+pub mod extension;
+
+use std::{error::Error, io::Read};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use crate::consensus::{LogIndex, Term, WriteSnapshotFn};
+use self::extension::Extension;
+use crate::consensus::{EntryId, WriteSnapshotFn};
+
+/// Any error of a state machine. The operator `?` converts other errors to it.
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
@@ -27,12 +27,22 @@ use crate::consensus::{LogIndex, Term, WriteSnapshotFn};
 ///
 /// To replicate your own type without encoding anything yourself, implement [`Replicated`](crate::Replicated) instead.
 ///
+/// # A state on disk
+/// A state in memory needs only the four required methods. A state in a database has three more:
+///
+/// - [`end_batch`](Self::end_batch) commits the changes, **in one transaction with the id** that `apply` or
+///   `restore` has got last. A crash may undo this commit.
+/// - [`sync`](Self::sync) makes the commits durable.
+/// - [`recover`](Self::recover) returns the stored id at the start. The node applies only later commands.
+///
+/// The node then compacts its log after a `sync`, and asks for a snapshot only for a follower or an export.
+///
 /// # A register
 /// ```
 /// use std::io::Read;
 ///
 /// use bytes::Bytes;
-/// use quorate_node::{RestoreError, StateMachine, consensus::{LogIndex, WriteSnapshotFn}};
+/// use quorate_node::{BoxError, StateMachine, consensus::{EntryId, WriteSnapshotFn}};
 ///
 /// #[derive(Default)]
 /// struct Register(Bytes);
@@ -42,8 +52,8 @@ use crate::consensus::{LogIndex, Term, WriteSnapshotFn};
 ///     type Query = ();
 ///     type Answer = Bytes;
 ///
-///     fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Bytes {
-///         std::mem::replace(&mut self.0, command.clone())
+///     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Bytes, BoxError> {
+///         Ok(std::mem::replace(&mut self.0, command.clone()))
 ///     }
 ///     fn query(&self, (): ()) -> Bytes {
 ///         self.0.clone()
@@ -52,7 +62,7 @@ use crate::consensus::{LogIndex, Term, WriteSnapshotFn};
 ///         let value = self.0.clone();
 ///         Box::new(move |output| output.write_all(&value))
 ///     }
-///     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+///     fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
 ///         let mut value = Vec::new();
 ///         snapshot.read_to_end(&mut value)?;
 ///         self.0 = value.into();
@@ -73,7 +83,35 @@ pub trait StateMachine: Send + 'static {
     ///
     /// An invalid command is committed like any other. Report the error in the response, and make sure that it is the
     /// same on every node.
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response;
+    ///
+    /// # Errors
+    /// An error **stops this node**, which applies the command again after its next start. Return one only if
+    /// other nodes may succeed: if the disk has failed, or [`UnknownCommand`] for a newer program's command.
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError>;
+
+    /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as current
+    /// as the client demands ([`Consistency`](crate::Consistency)).
+    fn query(&self, query: Self::Query) -> Self::Answer;
+
+    /// Begins a snapshot of the current state.
+    ///
+    /// This call must be fast, because no commands are applied while it runs. The returned
+    /// closure writes the snapshot on another thread, while the state machine continues to apply commands.
+    ///
+    /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its memory with
+    /// the original, and takes no time. An `Arc` around a map of the standard library does not help: the next
+    /// [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
+    ///
+    /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
+    /// [`restore`](Self::restore) could not read its output.
+    fn snapshot(&self) -> WriteSnapshotFn;
+
+    /// Replaces the whole state with the one in the snapshot, which contains the log up to `last`. It need
+    /// not read the snapshot to its end.
+    ///
+    /// # Errors
+    /// An error stops the node, because its state may be incomplete.
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError>;
 
     /// Checks whether this version of the state machine knows `command`. The node calls this before it adds a command
     /// to the log, and refuses unknown commands
@@ -94,110 +132,52 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Applies one command, or returns an error. Nodes call this method, and by default it calls
-    /// [`apply`](Self::apply). Implement it if a committed command may be unknown, because a newer version of the
-    /// program has proposed it.
+    /// Ends a batch of commands, which may be empty, or a restore. The node calls this before it sends any
+    /// response of the batch, and before the next query, snapshot or sync. It does nothing by default.
     ///
     /// # Errors
-    /// [`UnknownCommand`] [stops](crate::StopReason::UnknownCommand) this node, because its state would otherwise
-    /// differ from the state of the others. A version of the program that knows the command continues with it.
-    fn try_apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
-        Ok(self.apply(index, command))
+    /// An error stops the node.
+    fn end_batch(&mut self) -> Result<(), BoxError> {
+        Ok(())
     }
 
-    /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as current
-    /// as the client demands ([`Consistency`](crate::Consistency)).
-    fn query(&self, query: Self::Query) -> Self::Answer;
-
-    /// Begins a snapshot of the current state.
-    ///
-    /// This call must be fast, because no commands are applied while it runs. The returned
-    /// closure writes the snapshot on another thread, while the state machine continues to apply commands.
-    ///
-    /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its memory with
-    /// the original, and takes no time. An `Arc` around a map of the standard library does not help: the next
-    /// [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
-    ///
-    /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
-    /// [`restore`](Self::restore) could not read its output.
-    fn snapshot(&self) -> WriteSnapshotFn;
-
-    /// Replaces the whole state with the one in the snapshot. It need not read the snapshot to its end.
+    /// Returns the id that a [state on disk](#a-state-on-disk) has stored, or [`EntryId::ZERO`] if it is new.
+    /// The node calls this once, before it applies anything. The default is `None`: the state is in memory.
     ///
     /// # Errors
-    /// With a [`RestoreError`], the node stops, because its state may be incomplete.
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError>;
-}
-
-/// The result of a commit of a state that is stored on disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[must_use]
-pub enum Commit<R> {
-    /// The changes and the metadata were committed.
-    Done,
-    /// The database has refused the changes of the last command, for example because of a deferred foreign key. It has
-    /// rolled them back together with the metadata. This value replaces the reply to that command, and the library
-    /// commits again. Like applying a command, this must be deterministic.
-    Rejected(R),
-}
-
-impl<R> Commit<R> {
-    /// Converts the reply of a rejected command.
-    pub fn map<T>(self, convert: impl FnOnce(R) -> T) -> Commit<T> {
-        match self {
-            Self::Done => Commit::Done,
-            Self::Rejected(reply) => Commit::Rejected(convert(reply)),
-        }
+    /// With an error, the node does not start.
+    fn recover(&mut self) -> Result<Option<EntryId>, BoxError> {
+        Ok(None)
     }
-}
 
-/// The time at which a leader has added a command to the log, by that leader's monotonic clock.
-///
-/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than the last
-/// command of the terms before it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Timestamp {
-    /// The leader's term.
-    pub term: Term,
-    /// The milliseconds that this leader has counted, rounded down.
-    pub elapsed_ms: u64,
-}
-
-impl Timestamp {
-    /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier command in the
-    /// same log.
-    pub fn ms_since(self, earlier: Self) -> u64 {
-        if self.term == earlier.term {
-            self.elapsed_ms.saturating_sub(earlier.elapsed_ms)
-        } else {
-            self.elapsed_ms
-        }
+    /// Makes all batches durable, also those of an earlier process. The node calls this only for a state on
+    /// disk: from time to time, and always before it removes commands from its log.
+    ///
+    /// # Errors
+    /// An error stops the node. That is the default, because a missing sync could lose commands.
+    fn sync(&mut self) -> Result<(), BoxError> {
+        Err("it implements `recover`, so it must implement `sync` too".into())
     }
-}
 
-/// How much of their limits the sessions of a group use.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SessionUsage {
-    /// The number of open sessions.
-    pub sessions: u64,
-    /// The bytes that their stored responses count as.
-    pub response_bytes: u64,
-    /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
-    pub evictions: u64,
+    /// Returns what a `Server` and [`Typed`](crate::typed::Typed) need in addition. Implement this only to
+    /// pass it on, if your state machine wraps another one.
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        None
+    }
 }
 
 /// The error for a command that this version of the state machine does not know: see [`StateMachine::check`].
 #[derive(thiserror::Error)]
 #[error("this version of the state machine does not know the command ({reason})")]
 pub struct UnknownCommand {
-    reason: Box<dyn Error + Send + Sync>,
+    reason: BoxError,
 }
 
 quorate_consensus::debug_as_display!(UnknownCommand);
 
 impl UnknownCommand {
     /// Creates the error. `reason` says why the command cannot be decoded.
-    pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
     }
 
@@ -207,22 +187,22 @@ impl UnknownCommand {
     }
 }
 
-/// The error of a state on disk that could not read or write its data. The data of its last
-/// commit is still there, and the log contains all later commands.
+/// An error that the state machine has returned, usually because of its disk. The data of its last commit is
+/// still there, and the log contains all later commands.
 #[derive(thiserror::Error)]
 #[error(
     "the state machine cannot read or write its data: check that its disk has room and works, then start the node again; \
      nothing that was acknowledged is lost ({reason})"
 )]
 pub struct StateError {
-    reason: Box<dyn Error + Send + Sync>,
+    reason: BoxError,
 }
 
 quorate_consensus::debug_as_display!(StateError);
 
 impl StateError {
     /// Creates the error. `reason` says what has failed.
-    pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
     }
 }
@@ -231,20 +211,14 @@ impl StateError {
 #[derive(thiserror::Error)]
 #[error("the snapshot cannot be restored: run a version that can read it ({reason})")]
 pub struct RestoreError {
-    reason: Box<dyn Error + Send + Sync>,
+    reason: BoxError,
 }
 
 quorate_consensus::debug_as_display!(RestoreError);
 
 impl RestoreError {
     /// Creates the error. `reason` says what is wrong with the snapshot.
-    pub fn new(reason: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+    pub fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
-    }
-}
-
-impl From<io::Error> for RestoreError {
-    fn from(error: io::Error) -> Self {
-        Self::new(error)
     }
 }

@@ -4,12 +4,10 @@ use super::{Counters, NodeStatus};
 use crate::{
     consensus::{StateRole, Status},
     metrics::Encoder,
-    state_machine::SessionUsage,
 };
 
 impl NodeStatus {
     /// Writes the metrics of this status to `out`.
-    #[doc(hidden)]
     pub fn collect(&self, out: &mut Encoder<'_>) {
         out.gauge(
             "quorate_running",
@@ -20,9 +18,6 @@ impl NodeStatus {
         collect_log(&self.core, out);
         out.gauge("quorate_applied_index", "The last entry that was applied", self.applied());
         self.collect_queues(out);
-        if let Some(usage) = self.session_usage {
-            collect_sessions(usage, out);
-        }
         collect_counters(&self.counters, &self.core, out);
         out.conditions(&self.conditions);
     }
@@ -48,14 +43,6 @@ impl NodeStatus {
         let help = "Reads that wait for a leader's confirmation or for a commit";
         out.gauge("quorate_pending_reads", help, self.core.pending_reads as u64);
     }
-}
-
-fn collect_sessions(usage: SessionUsage, out: &mut Encoder<'_>) {
-    out.gauge("quorate_sessions", "Client sessions that are open", usage.sessions);
-    let help = "The size of the replies that sessions store";
-    out.gauge("quorate_session_reply_bytes", help, usage.response_bytes);
-    let help = "Sessions that were ended and replies that were discarded to stay within their limits";
-    out.counter("quorate_session_evictions", help, usage.evictions);
 }
 
 fn collect_role(core: &Status, out: &mut Encoder<'_>) {

@@ -14,7 +14,6 @@ use crate::{
     error::StopReason,
     health::Conditions,
     leadership::guard::SharedGuard,
-    state_machine::SessionUsage,
 };
 
 /// The status of a node at one moment. It prints with a line for each member of the cluster, followed by its [conditions](Self::conditions):
@@ -50,8 +49,6 @@ pub struct NodeStatus {
     pub entries_being_applied: u64,
     /// Whether the storage is full. A leader then refuses commands. At most a tick old.
     pub is_storage_full: bool,
-    /// What the sessions of the state machine store, if it has any; at most a tick old.
-    pub session_usage: Option<SessionUsage>,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
     /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time when it
@@ -162,7 +159,6 @@ impl NodeStatus {
     }
 
     /// Returns the index of the last entry that the state machine has applied.
-    #[doc(hidden)]
     pub fn applied(&self) -> u64 {
         self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.saturating_sub(1))
     }

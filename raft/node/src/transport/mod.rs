@@ -16,7 +16,7 @@ use crate::{
 
 /// Sends the messages of a node.
 pub trait Transport: Send {
-    /// Sends all `messages` to their receivers, and leaves the vector empty.
+    /// Sends all `messages` to their receivers. The node drops those that are left in the vector.
     ///
     /// This must not block. Messages that can neither be sent nor queued are dropped, and Raft sends them again if
     /// necessary. Messages to the same node should arrive in the order in which they were given, but Raft is correct

@@ -45,7 +45,7 @@
 //!
 //! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
 //! let (_add, take) = (propose(Command::Add("paint the fence".into()))?, propose(Command::Take)?);
-//! let reply = take.wait(Duration::from_secs(10))?.applied().ok_or("no leader")?;
+//! let reply = take.wait(Duration::from_secs(10))?.into_result()?;
 //! assert_eq!(reply.as_deref(), Some("paint the fence"));
 //! # Ok(())
 //! # }
@@ -106,7 +106,7 @@
 //! on. Nothing is lost: after the update, they apply the command and continue.
 
 pub(crate) mod encoding;
-mod state_machine;
+pub(crate) mod state_machine;
 pub(crate) mod verify;
 
 use std::time::Duration;
@@ -214,7 +214,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     ///
     /// Either change the state here, or store the version in it, so that [`apply`](Self::apply) can check it. Like
     /// `apply`, this method must be deterministic. If it panics, the replica
-    /// stops applying. Only a `Server` calls this method.
+    /// stops applying. A bare [`Node`](crate::Node) refuses a state with versions.
     fn begin_version(&mut self, _version: u32) {}
 
     /// Tells the state the [epoch](crate::leadership::FencingToken::epoch): before its first command, when its cluster was restored or
@@ -224,7 +224,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// A restore takes the state back in time, so its counters give out the same numbers again. The epoch still grows,
     /// because it is at least the time of the restore, in milliseconds since 1970. So store it, and put it in front of
     /// tokens and ids that leave the cluster. This assumes that the clock of the restoring machine is later than the
-    /// earlier epoch. Only a `Server` calls this method.
+    /// earlier epoch. On a bare [`Node`](crate::Node), it is [`Options::epoch`](crate::Options::epoch).
     fn begin_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the version of the state that introduced this command. Until that version is in use, servers refuse the

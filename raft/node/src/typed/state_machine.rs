@@ -2,27 +2,28 @@
 
 use std::{
     any::type_name,
-    io::{
-        Read, {self},
-    },
+    io::{self, Read},
+    sync::mpsc,
+    time::Duration,
 };
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::{
     Replicated,
     encoding::{EncodingError, decode_command, decode_new_command, read, write, write_verified},
 };
 use crate::{
-    consensus::{LogIndex, WriteSnapshotFn},
+    BoxError, Consistency, Handle, Options, StartError, StateMachine, Ticket, UnknownCommand,
+    consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn},
+    extension::{Extension, LogClock, Report, Setup, Timestamp},
     internals::call,
-    state_machine::{RestoreError, StateMachine, UnknownCommand},
 };
 
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
 ///
 /// A query is a closure that reads the state on the state machine's thread, and passes on its result itself. If it panics, the
-/// state machine continues.
+/// state machine continues. [`Handle::query_command`] asks [`Replicated::query`] instead.
 ///
 /// ```
 /// # use quorate_node::{Handle, Replicated, typed::Typed};
@@ -32,16 +33,56 @@ use crate::{
 /// # drop((ticket, receiver));
 /// # }
 /// ```
-#[derive(Default, Debug)]
+///
+/// The leader adds its time and its [epoch](Options::epoch) to each command, for
+/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots have them
+/// too, so read an export with [`restore`](StateMachine::restore). A node refuses to start with another
+/// [`VERSION`](Replicated::VERSION) than 1. To compare nodes, call [`digest`](Replicated::digest) in a query.
+#[derive(Clone, Default, Debug)]
 pub struct Typed<R> {
     state: R,
+    /// That of the last command, with the greatest epoch so far.
+    header: Option<Header>,
+}
+
+/// What stands before an encoded command or state.
+#[derive(Clone, Copy, Default, Debug)]
+struct Header {
+    time: Timestamp,
+    epoch: u64,
+}
+
+impl Header {
+    /// No encoded value begins with this byte.
+    const TAG: u8 = b'T';
+    const BYTES: usize = 25;
+
+    fn before(self, value: &[u8]) -> Bytes {
+        let mut bytes = Vec::with_capacity(Self::BYTES + value.len());
+        bytes.put_u8(Self::TAG);
+        bytes.put_u64(self.time.term.0);
+        bytes.put_u64(self.time.elapsed_ms);
+        bytes.put_u64(self.epoch);
+        bytes.put_slice(value);
+        bytes.into()
+    }
+
+    /// Removes the header from the beginning of `bytes`, if there is one.
+    fn take(bytes: &mut &[u8]) -> Option<Self> {
+        if bytes.len() < Self::BYTES {
+            return None;
+        }
+        *bytes = bytes.strip_prefix(&[Self::TAG])?;
+        let time = Timestamp { term: Term(bytes.get_u64()), elapsed_ms: bytes.get_u64() };
+        Some(Self { time, epoch: bytes.get_u64() })
+    }
 }
 
 impl<R: Replicated> Typed<R> {
     /// Creates a state machine that begins with `state`, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: R) -> Self {
-        Self { state }
+        Self { state, header: None }
     }
 
     /// Returns the state, as far as this node has applied the log.
@@ -50,9 +91,19 @@ impl<R: Replicated> Typed<R> {
         &self.state
     }
 
-    #[doc(hidden)]
-    pub const fn state_mut(&mut self) -> &mut R {
-        &mut self.state
+    /// Tells the state the epoch and the time of a command. Returns the rest of that command.
+    fn advance<'a>(&mut self, mut command: &'a [u8]) -> &'a [u8] {
+        let Some(Header { time, epoch }) = Header::take(&mut command) else { return command };
+        if self.header.is_none_or(|last| epoch > last.epoch) {
+            self.state.begin_epoch(epoch);
+        }
+        let last = self.header.unwrap_or_default();
+        let passed = Duration::from_millis(time.ms_since(last.time));
+        if !passed.is_zero() {
+            self.state.advance_time(passed);
+        }
+        self.header = Some(Header { time, epoch: epoch.max(last.epoch) });
+        command
     }
 }
 
@@ -61,18 +112,8 @@ impl<R: Replicated> StateMachine for Typed<R> {
     type Query = Box<dyn FnOnce(&R) + Send>;
     type Answer = ();
 
-    /// Nodes do not call this, but `try_apply`.
-    #[expect(clippy::panic, reason = "`apply` has no other way to say that it cannot")]
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response {
-        self.try_apply(index, command).unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_new_command::<R::Command>(command).map(drop).map_err(UnknownCommand::new)
-    }
-
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
-        let command = decode_command(command).map_err(UnknownCommand::new)?;
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<R::Reply, BoxError> {
+        let command = decode_command(self.advance(command)).map_err(UnknownCommand::new)?;
         Ok(self.state.apply(command))
     }
 
@@ -81,21 +122,81 @@ impl<R: Replicated> StateMachine for Typed<R> {
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        let state = self.state.clone();
+        let header = self.header.map(|header| header.before(&[])).unwrap_or_default();
+        let write = write_state(self.state.clone());
         Box::new(move |output| {
-            let written =
-                if R::VERIFY_SNAPSHOTS { write_verified(&state, output) } else { write(&state, output) };
-            written.map_err(|error| match error.downcast::<EncodingError>() {
-                Ok(error) => {
-                    io::Error::other(format!("the state, a {}, cannot be encoded: {error}", type_name::<R>()))
-                }
-                Err(error) => error,
-            })
+            output.write_all(&header)?;
+            write(output)
         })
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        self.state = read(snapshot).map_err(RestoreError::new)?;
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        let mut beginning = Vec::new();
+        snapshot.take(Header::BYTES as u64).read_to_end(&mut beginning)?;
+        let mut rest = &beginning[..];
+        self.header = Header::take(&mut rest);
+        self.state = read(&mut Read::chain(rest, snapshot))?;
         Ok(())
     }
+
+    fn check(command: &Bytes) -> Result<(), UnknownCommand> {
+        let command = decode_new_command(command).map_err(UnknownCommand::new)?;
+        if R::introduced_in(&command) > 1 {
+            Err(UnknownCommand::new("it is of a later version"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        Some(self)
+    }
+}
+
+impl<R: Replicated> Extension for Typed<R> {
+    fn setup(&self, options: &Options) -> Result<Setup, StartError> {
+        if R::VERSION != 1 {
+            return Err(StartError::Versioned(R::VERSION));
+        }
+        let epoch = options.epoch;
+        let stamp = move |command: Bytes, time| Header { time, epoch }.before(&command);
+        Ok(Setup { check: None, clock: Some(LogClock::new(stamp, Bytes::new, |_| true)) })
+    }
+
+    fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {
+        let may_be_only_time = entry.kind() == EntryKind::Normal && entry.data().len() == Header::BYTES;
+        Ok(may_be_only_time && self.advance(entry.data()).is_empty())
+    }
+
+    fn report(&self) -> Report {
+        Report { epoch: self.header.unwrap_or_default().epoch, next_deadline: self.state.next_deadline() }
+    }
+}
+
+impl<R: Replicated<Command: Send>> Handle<Typed<R>> {
+    /// Answers a command with [`Replicated::query`], without a write to the log. The answer is `None` if that
+    /// method returns it, or panics.
+    pub fn query_command(&self, command: R::Command, consistency: Consistency) -> Ticket<Option<R::Reply>> {
+        let (completion, ticket) = self.ticket();
+        let (sender, reply) = mpsc::sync_channel(1);
+        let query = Box::new(move |state: &R| drop(sender.send(state.query(&command))));
+        self.query_at(query, consistency).on_done(move |outcome| {
+            completion.complete(outcome.map(|()| reply.try_recv().ok().flatten()));
+        });
+        ticket
+    }
+}
+
+/// Returns the function that encodes `state`, and verifies that if its type asks for it.
+pub fn write_state<R: Replicated>(state: R) -> WriteSnapshotFn {
+    Box::new(move |output| {
+        let written =
+            if R::VERIFY_SNAPSHOTS { write_verified(&state, output) } else { write(&state, output) };
+        written.map_err(|error| match error.downcast::<EncodingError>() {
+            Ok(error) => {
+                io::Error::other(format!("the state, a {}, cannot be encoded: {error}", type_name::<R>()))
+            }
+            Err(error) => error,
+        })
+    })
 }

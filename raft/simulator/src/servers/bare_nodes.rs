@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use quorate::{
     Consistency, GroupId, NodeId,
     consensus::{
-        Envelope, LogIndex, Membership, Ready, Snapshot, SnapshotSaver, StateRole, StorageError,
+        EntryId, Envelope, Membership, Ready, Snapshot, SnapshotSaver, StateRole, StorageError,
         StorageWriter, WriteSnapshotFn, wire,
     },
     log::{DiskLog, DiskOptions, DiskStorage},
-    node::{Handle, Node, Outcome, RestoreError, StateMachine, StopReason, Ticket},
+    node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
     transport::{Inbox as _, Transport},
     typed,
 };
@@ -56,7 +56,7 @@ impl StateMachine for Ledger {
     type Query = bool;
     type Answer = Contents;
 
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> Contents {
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Contents, BoxError> {
         let mut command = command.clone();
         let [number, after, before] = [(); 3].map(|()| command.get_u64());
         if after != 0 && !self.0.positions.contains_key(&after) {
@@ -66,7 +66,7 @@ impl StateMachine for Ledger {
         if self.0.positions.contains_key(&before) {
             self.0.view.broken_rule = Some(format!("command {before} has overtaken {number}"));
         }
-        Contents::of_view(self.0.apply(&Command::Append(number)))
+        Ok(Contents::of_view(self.0.apply(&Command::Append(number))))
     }
 
     fn query(&self, is_complete: bool) -> Contents {
@@ -78,10 +78,10 @@ impl StateMachine for Ledger {
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        self.0 = typed::decode(&bytes).map_err(RestoreError::new)?;
+        self.0 = typed::decode(&bytes)?;
         Ok(())
     }
 }

@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 use quorate::{
     FencingToken, GroupId, NodeId,
     admin::{AdminError, Comparison},
-    node::{Failure, SessionUsage, StateError, StopReason},
+    client::SessionUsage,
+    node::{Failure, StateError, StopReason},
     server::ServerError,
 };
 
@@ -265,7 +266,7 @@ impl Program {
                 is_changing,
                 addresses: self.server.addresses().into_iter().collect(),
                 groups: self.server.groups(),
-                sessions: status.session_usage,
+                sessions: self.server.session_usage(),
                 differences: own.differences,
                 failures,
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),

@@ -12,9 +12,9 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     GroupId, NodeId,
-    consensus::{Config, LogIndex, Membership, StateRole, WriteSnapshotFn},
+    consensus::{Config, EntryId, Membership, StateRole, WriteSnapshotFn},
     log::{DiskLog, DiskOptions},
-    node::{Handle, Node, Options, Outcome, RefusalReason, RestoreError, StateMachine},
+    node::{BoxError, Handle, Node, Options, Outcome, RefusalReason, StateMachine},
     transport::MemNetwork,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
@@ -31,9 +31,9 @@ impl StateMachine for Count {
     type Query = ();
     type Answer = u64;
 
-    fn apply(&mut self, _index: LogIndex, _command: &Bytes) -> u64 {
+    fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {
         self.0 += 1;
-        self.0
+        Ok(self.0)
     }
 
     fn query(&self, (): ()) -> u64 {
@@ -45,7 +45,7 @@ impl StateMachine for Count {
         Box::new(move |output| output.write_all(&count.to_be_bytes()))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let mut count = [0; 8];
         snapshot.read_exact(&mut count)?;
         self.0 = u64::from_be_bytes(count);

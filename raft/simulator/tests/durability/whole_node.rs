@@ -36,7 +36,7 @@ use quorate::{
     },
     internals::Overrides,
     log::{DiskLog, DiskOptions},
-    node::{Node, NodeStatus, Options, RestoreError, StartError, StateMachine, StopReason},
+    node::{BoxError, Node, NodeStatus, Options, StartError, StateMachine, StopReason},
     transport::{Inbox as _, Transport},
 };
 use quorate_simulator::{
@@ -88,10 +88,11 @@ impl StateMachine for Texts {
     type Query = ();
     type Answer = ();
 
-    fn apply(&mut self, index: LogIndex, command: &Bytes) {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<(), BoxError> {
         let mut state = self.state();
         state.texts.push(String::from_utf8_lossy(command).into_owned());
         state.applied = index;
+        Ok(())
     }
 
     fn query(&self, (): ()) {}
@@ -103,16 +104,16 @@ impl StateMachine for Texts {
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let text = io::read_to_string(snapshot)?;
         let mut lines = text.lines();
-        let last = lines.next().unwrap_or_default().parse().map_err(RestoreError::new)?;
+        let last = lines.next().unwrap_or_default().parse()?;
         let mut state = self.state();
         state.texts.clear();
         for line in lines {
             state.texts.push(line.to_owned());
             if std::mem::take(&mut state.fails) {
-                return Err(RestoreError::new("it was told to fail"));
+                return Err(BoxError::from("it was told to fail"));
             }
         }
         state.applied = LogIndex(last);

@@ -130,7 +130,7 @@ impl ClusterAgent {
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
         let copy = state_copy::fetch(&self.connection_to(from), group, at_least, true);
-        let Export { last, membership, write } =
+        let Export { last, membership, write, .. } =
             copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
         // A state on disk that has as many entries as the snapshot would be used in its place. If the server crashes before this,

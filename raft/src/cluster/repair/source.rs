@@ -10,8 +10,9 @@ use crate::{
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
-    node::{Consistency, Export, Outcome, internals::is_checkpoint_marker},
+    node::{Consistency, Outcome, internals::checkpoint_index},
     protocol::{ReplicaSummary, Response},
+    repair::export_of,
     replica::{Replica, ServerContext},
     task::{block_on, timeout},
 };
@@ -88,7 +89,7 @@ impl RepairSource {
 
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {
-            Export::of(stored)
+            export_of(stored)
         } else {
             let export = replica.and_then(|replica| {
                 block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))
@@ -103,7 +104,7 @@ impl RepairSource {
     /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
         let snapshot = self.log().ok()?.reader(group).ok()??.snapshot().ok()??;
-        matches!(is_checkpoint_marker(&snapshot.data), Ok(false)).then_some(snapshot)
+        matches!(checkpoint_index(&snapshot), Ok(None)).then_some(snapshot)
     }
 
     fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {

@@ -7,7 +7,7 @@ use crate::{
     consensus::{ChangeStep, ConfChange, LogIndex, Proposal, Storage as _, Term},
     data_dir::example,
     log::LocalFileSystem,
-    node::internals::Timestamp,
+    node::extension::Timestamp,
     sessions::{SessionId, stamp},
 };
 

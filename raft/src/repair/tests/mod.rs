@@ -224,6 +224,6 @@ impl Peers for Others<'_> {
             .map_err(io::Error::other)?
             .ok_or(io::ErrorKind::NotFound)?;
         let write = move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop);
-        Ok(Export { last, membership, write: Box::new(write) })
+        Ok(Export { last, membership, epoch: 0, write: Box::new(write) })
     }
 }

@@ -51,7 +51,7 @@ impl Host {
             last_at_start: LogIndex::ZERO,
             is_digest_due: false,
         });
-        let applied = machine.recover().unwrap();
+        let applied = machine.recover().unwrap().unwrap_or_default();
         (machine, applied)
     }
 }
@@ -61,8 +61,12 @@ impl ReplicaMachine {
     pub(crate) fn apply_next(
         &mut self,
         command: impl Into<Bytes>,
-    ) -> Result<Option<SessionResponse>, StopReason> {
-        self.apply(&Entry::command(EntryId::new(1, self.applied.index.0 + 1), command))
+    ) -> Result<Option<SessionResponse>, DatabaseError> {
+        if self.failure().is_some() {
+            return Ok(None);
+        }
+        let applied = self.apply(EntryId::new(1, self.applied.index.0 + 1), &command.into());
+        if self.failure().is_some() { Ok(None) } else { applied.map(Some) }
     }
 
     /// Puts the state one version behind, as in a group that begins with a later version than 1.
@@ -78,7 +82,7 @@ impl ReplicaMachine {
 
     pub(crate) fn snapshot_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.snapshot(false)(&mut bytes).unwrap();
+        self.snapshot()(&mut bytes).unwrap();
         bytes
     }
 }
@@ -99,8 +103,8 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 fn unknown_command_kind_is_refused_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;
     for newer in ["\x2f", "\x35", "hello"] {
-        assert!(machine.check()(&newer.into()).is_err(), "{newer:?}");
-        assert!(matches!(machine.apply_next(newer), Err(StopReason::UnknownCommand { .. })), "{newer:?}");
+        assert!((machine.state.state_type.check)(&newer.into()).is_err(), "{newer:?}");
+        assert!(machine.apply_next(newer).unwrap_err().is::<UnknownCommand>(), "{newer:?}");
     }
 }
 
@@ -110,7 +114,7 @@ fn each_new_epoch_is_greater_also_if_the_clock_has_gone_back() {
     for (at_least, begun) in [(100, 100), (7, 101), (101, 102)] {
         let response = machine.apply_next(SystemCommand::BeginEpoch(at_least).encode_plain()).unwrap();
         assert_eq!(
-            (response, machine.status().epoch),
+            (response, machine.report().epoch),
             (Some(SessionResponse::Applied(Reply::Epoch(begun))), begun)
         );
     }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     consensus::{LogIndex, Term},
-    node::internals::Timestamp,
+    node::extension::Timestamp,
 };
 
 /// Returns the beginning of a snapshot with these sessions.

@@ -10,7 +10,10 @@ use serde::Deserialize;
 use super::*;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Term},
-    node::internals::{Machine as _, Timestamp},
+    node::{
+        StateMachine as _,
+        extension::{Extension as _, Timestamp},
+    },
     replica::test_support::{Host, ReplicaMachine},
     sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},
     typed,
@@ -123,7 +126,7 @@ fn run<const BATCHES: bool>(
     for batch in log[usize::try_from(applied.index.0).unwrap()..].chunks(3) {
         batch
             .iter()
-            .try_for_each(|entry| machine.apply(entry).map(drop))
+            .try_for_each(|entry| machine.apply(entry.id, entry.data()).map(drop))
             .map_err(|reason| reason.to_string())?;
         machine.end_batch().map_err(|error| error.to_string())?;
     }
@@ -240,7 +243,7 @@ fn the_migration_at_the_first_entry_is_committed_with_that_entry() {
     let mut machine = recovered::<false>(&host, Committed::default(), Arc::clone(&on_commit)).0;
     machine.require_migration();
     let first = EntryId::new(1, 1);
-    machine.apply(&Entry::noop(first)).unwrap();
+    machine.intercept(&Entry::noop(first)).unwrap();
     machine.end_batch().unwrap();
     let commit = last.lock().clone();
     assert_eq!(recovered::<false>(&host, commit, on_commit).1, first);

@@ -11,10 +11,8 @@ use std::{
 use super::*;
 use crate::{
     consensus::EntryId,
-    node::{
-        internals::THREAD_ROLE,
-        internals::{Machine as _, ThreadRole},
-    },
+    internals::{THREAD_ROLE, ThreadRole},
+    node::StateMachine as _,
     replica::test_support::{Host, ReplicaMachine},
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
@@ -115,7 +113,7 @@ fn lines(machine: &ReplicaMachine) -> Vec<String> {
 }
 
 /// Restores a snapshot of the entries up to index 9, in which `state` follows the library's data.
-fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), RestoreError> {
+fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), DatabaseError> {
     let mut header = Vec::new();
     SnapshotHeader { system: SystemState::new(0, 1), sessions: StoredSessions::default() }
         .write(&mut header)?;

@@ -18,7 +18,7 @@ use quorate::{
         sync::{Condvar, Mutex},
         thread,
     },
-    node::{Handle, Host, Node, NodeStatus, Options, Outcome, RestoreError, StateMachine},
+    node::{BoxError, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine},
     transport::{
         MemNetwork,
         tcp::{TcpOptions, TcpTransport},
@@ -110,7 +110,7 @@ impl StateMachine for Journal {
     type Query = ();
     type Answer = Vec<String>;
 
-    fn apply(&mut self, _index: LogIndex, command: &Bytes) -> usize {
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<usize, BoxError> {
         self.gate.pass();
         let time = *self.apply_time.lock();
         if !time.is_zero() {
@@ -125,7 +125,7 @@ impl StateMachine for Journal {
         }
         let mut lines = self.lines.lock();
         lines.push(String::from_utf8(command.to_vec()).unwrap());
-        lines.len()
+        Ok(lines.len())
     }
 
     fn query(&self, (): ()) -> Vec<String> {
@@ -145,7 +145,7 @@ impl StateMachine for Journal {
         })
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         *self.lines.lock() = io::read_to_string(snapshot)?.lines().map(str::to_owned).collect();
         Ok(())
     }

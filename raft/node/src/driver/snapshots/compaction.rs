@@ -55,10 +55,10 @@ pub(crate) struct Compaction {
     /// The indexes up to which the log may be compacted, oldest first. There is always at least one.
     points: VecDeque<CompactionPoint>,
     /// The index of the last entry in the stored snapshot, or in one from the leader that is being written.
-    snapshot_index: LogIndex,
+    pub(super) snapshot_index: LogIndex,
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
-    is_urgent: bool,
+    pub(super) is_urgent: bool,
     /// How often in a row a retry was planned.
     failures: u32,
     /// The number of ticks until a snapshot that has failed is tried again.

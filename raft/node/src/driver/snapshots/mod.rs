@@ -8,7 +8,7 @@ pub(crate) mod compaction;
 pub(crate) mod streaming;
 
 use std::{
-    fmt, io,
+    fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
@@ -33,6 +33,10 @@ use crate::{
     env::sync::Mutex,
     error::{Component, StopReason, panic_message},
     health::{Kind, event, raise},
+    request::{
+        outcome::{Outcome, RefusalReason},
+        ticket::Completion,
+    },
 };
 
 /// Clients notice if the state is paused for this long while it is copied.
@@ -46,37 +50,8 @@ pub(crate) struct Snapshots {
     pub(crate) task: Option<Box<SnapshotTask>>,
     /// Whether the node has warned of a [slow copy](SLOW_COPY).
     pub(super) has_warned: bool,
-}
-
-/// A copy of a node's state at one entry of the log, from [`Handle::export`](crate::Handle::export).
-pub struct Export {
-    /// The last entry that the state contains.
-    pub last: EntryId,
-    /// The membership of the cluster as of that entry.
-    pub membership: Membership,
-    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take
-    /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
-    /// dropped.
-    pub write: WriteSnapshotFn,
-}
-
-impl Export {
-    /// Returns the state in a stored snapshot.
-    #[doc(hidden)]
-    pub fn of(Snapshot { last, membership, data }: Snapshot) -> Self {
-        Self {
-            last,
-            membership,
-            write: Box::new(move |output| io::copy(&mut data.open()?, output).map(drop)),
-        }
-    }
-}
-
-impl fmt::Debug for Export {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { last, membership, .. } = self;
-        f.debug_struct("Export").field("last", last).field("membership", membership).finish_non_exhaustive()
-    }
+    /// The clients that have asked for a snapshot, each with the entry that it must contain.
+    pub(crate) requests: Vec<(LogIndex, Completion<LogIndex>)>,
 }
 
 /// Saves snapshots. Only one task uses it at a time.
@@ -148,19 +123,24 @@ impl Snapshots {
         // A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
         // from that time would have no voters, and no follower would accept it if this node became the leader.
         let knows_members = !raw.membership().voters.incoming.nodes().is_empty();
-        if dispatch.failure.is_some() || !knows_members || self.compaction.is_in_progress() {
+        if dispatch.failure.is_some() || !knows_members {
+            return self.refuse_requests();
+        }
+        if self.compaction.is_in_progress() || self.compaction.awaits_restore(dispatch.last.index) {
             return;
         }
+        let stored = self.compaction.snapshot_index;
+        for (_, completion) in self.requests.extract_if(.., |(index, _)| *index <= stored) {
+            completion.complete(Outcome::Applied(stored));
+        }
+        self.compaction.is_urgent |= !self.requests.is_empty();
         // Changes of membership are applied when their entries are given to the applier. So this is the membership as
         // of entry `last`.
         let (last, membership, logger) = (dispatch.last, raw.membership(), context.logger());
         let saver = if self.compaction.take_due(last.index, dispatch.applied) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
             Some(Arc::clone(&self.saver))
-        } else if !self.compaction.awaits_restore(last.index)
-            && self.copies.take_wanted()
-            && self.compaction.reserve()
-        {
+        } else if self.copies.take_wanted() && self.compaction.reserve() {
             debug!(logger, "a follower needs a snapshot, and the storage has none -> copy the state"; "last" => %last);
             None
         } else {
@@ -168,6 +148,12 @@ impl Snapshots {
         };
         let plan = SnapshotPlan { last, membership: membership.clone(), saver };
         dispatch.jobs.push(ApplyJob::BeginSnapshot(Box::new(plan)));
+    }
+
+    pub(crate) fn refuse_requests(&mut self) {
+        for (_, completion) in self.requests.drain(..) {
+            completion.complete(Outcome::refused(RefusalReason::SnapshotFailed, None));
+        }
     }
 
     /// Processes a report of the applier, before `dispatch` does.
@@ -263,6 +249,7 @@ impl Snapshots {
     }
 
     fn on_failed(&mut self, error: &dyn fmt::Display, dispatch: &Dispatch, context: &mut Context) {
+        self.refuse_requests();
         self.compaction.on_failed(context.election_ticks);
         context.counters.snapshots_failed += 1;
         // A state that has failed has no snapshots, and that is a condition of its own.

@@ -16,13 +16,13 @@ use std::{
 };
 
 use crate::{
-    applier::checkpoint::is_checkpoint_marker,
+    applier::checkpoint::checkpoint_index,
     consensus::{
         Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, Storage, StorageError, Term,
         WriteSnapshotFn,
     },
     env::{sync::Mutex, thread},
-    error::StopReason,
+    error::{Component, StopReason},
     fetcher::Fetcher,
     util::pipe::pipe,
 };
@@ -94,7 +94,8 @@ pub(crate) struct StorageReads {
 }
 
 impl<S> StreamingStorage<S> {
-    fn checked<T>(&self, result: Result<T, StorageError>) -> Result<T, StorageError> {
+    fn checked<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let result = Component::Storage.call(read);
         if let Err(error) = &result
             && error.is_fatal()
         {
@@ -107,7 +108,7 @@ impl<S> StreamingStorage<S> {
 
 impl<S: Storage> Storage for StreamingStorage<S> {
     fn initial_state(&self) -> Result<RaftState, StorageError> {
-        self.checked(self.storage.initial_state())
+        self.checked(|| self.storage.initial_state())
     }
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
@@ -122,30 +123,32 @@ impl<S: Storage> Storage for StreamingStorage<S> {
                 return Ok(entries);
             }
         }
-        self.checked(self.storage.entries(first, last, max_bytes))
+        self.checked(|| self.storage.entries(first, last, max_bytes))
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
-        self.checked(self.storage.term(index))
+        self.checked(|| self.storage.term(index))
     }
 
     fn first_index(&self) -> Result<LogIndex, StorageError> {
-        self.checked(self.storage.first_index())
+        self.checked(|| self.storage.first_index())
     }
 
     fn last_index(&self) -> Result<LogIndex, StorageError> {
-        self.checked(self.storage.last_index())
+        self.checked(|| self.storage.last_index())
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let stored = self.storage.snapshot().and_then(|stored| {
-            match stored.as_ref().map_or(Ok(false), |stored| is_checkpoint_marker(&stored.data)) {
-                Ok(is_marker) => Ok((stored, is_marker)),
-                // This read may be the one that has found the damage.
-                Err(error) => self.storage.snapshot().and(Err(error.into())),
-            }
-        });
-        let replaced = match stored {
+        let read = || {
+            self.storage.snapshot().and_then(|stored| {
+                match stored.as_ref().map_or(Ok(None), checkpoint_index) {
+                    Ok(checkpoint) => Ok((stored, checkpoint.is_some())),
+                    // This read may be the one that has found the damage.
+                    Err(error) => self.storage.snapshot().and(Err(error.into())),
+                }
+            })
+        };
+        let replaced = match Component::Storage.call(read) {
             Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
                 stored.last.index
             }
@@ -153,7 +156,7 @@ impl<S: Storage> Storage for StreamingStorage<S> {
             Err(StorageError::Damaged(last)) => last,
             Err(error) => return Err(error),
         };
-        self.copies.fetch(replaced, self.storage.first_index()?).map(Some)
+        self.copies.fetch(replaced, self.first_index()?).map(Some)
     }
 }
 

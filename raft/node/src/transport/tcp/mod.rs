@@ -51,8 +51,8 @@
 //! use bytes::Bytes;
 //! use quorate_log::{DiskLog, DiskOptions};
 //! use quorate_node::{
-//!     GroupId, Node, Options, RestoreError, StateMachine,
-//!     consensus::{Config, LogIndex, Membership, NodeId, WriteSnapshotFn},
+//!     GroupId, Node, Options, BoxError, StateMachine,
+//!     consensus::{Config, EntryId, Membership, NodeId, WriteSnapshotFn},
 //!     transport::tcp::{Identity, TcpOptions, TcpTransport},
 //! };
 //! use slog::{Discard, Logger, o};
@@ -64,9 +64,9 @@
 //!     type Response = u64;
 //!     type Query = ();
 //!     type Answer = u64;
-//!     fn apply(&mut self, _index: LogIndex, _command: &Bytes) -> u64 {
+//!     fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {
 //!         self.0 += 1;
-//!         self.0
+//!         Ok(self.0)
 //!     }
 //!     fn query(&self, (): ()) -> u64 {
 //!         self.0
@@ -75,7 +75,7 @@
 //!         let count = self.0;
 //!         Box::new(move |output| output.write_all(&count.to_be_bytes()))
 //!     }
-//!     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+//!     fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
 //!         let mut count = [0; 8];
 //!         snapshot.read_exact(&mut count)?;
 //!         self.0 = u64::from_be_bytes(count);
@@ -121,8 +121,7 @@ mod deadline;
 mod dial;
 mod error;
 mod flow_control;
-#[doc(hidden)]
-pub mod frame;
+pub(crate) mod frame;
 mod handshake;
 mod hello;
 pub(crate) mod inbound;
@@ -342,7 +341,6 @@ impl TcpTransport {
 
     /// Returns how many file descriptors are left for the clients of a server: the limit of the process (`ulimit -n`),
     /// without the maximum that this transport and a log need.
-    #[doc(hidden)]
     pub fn free_descriptors(&self) -> usize {
         // For the log's files, for snapshots, and for what every process has open.
         const OTHER_DESCRIPTORS: usize = 64;
@@ -407,7 +405,6 @@ impl TcpTransport {
     }
 
     /// Brings the conditions of the secret or the certificates up to date, without reading their files.
-    #[doc(hidden)]
     pub fn check_credentials(&self) {
         inbound::credentials::check(&self.running.0);
     }

@@ -155,7 +155,6 @@ impl TcpOptions {
     }
 
     /// Reads the files of the secret or the certificates again.
-    #[doc(hidden)]
     pub fn reload_credentials(&self) {
         // The status keeps the error.
         #[cfg(feature = "tls")]

@@ -31,7 +31,6 @@ impl Role {
     }
 
     /// Describes the secret and the certificate that prove this role, for error messages.
-    #[doc(hidden)]
     pub const fn credential(self) -> &'static str {
         match self {
             Self::Client => "a client's secret or certificate",

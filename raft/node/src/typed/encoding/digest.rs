@@ -68,14 +68,13 @@ impl Digest {
         Ok(Self { value: hasher.hash_of(START, value)?, layout: hasher.layout })
     }
 
-    #[doc(hidden)]
+    /// Returns the hash of the data.
     pub const fn value(&self) -> u64 {
         self.value
     }
 
     /// Returns a hash of the names and types of the fields. If it differs between two programs, their states may differ
     /// only because one of them has a new field.
-    #[doc(hidden)]
     pub fn layout(&self) -> u64 {
         self.layout.iter().fold(START, |hash, field| mix::<false>(hash, *field))
     }

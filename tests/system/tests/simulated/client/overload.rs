@@ -131,7 +131,7 @@ fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
         }
         assert_eq!(modest.call(Cost::Free).unwrap().commands, 2);
         wait_until("the modest client has lost its session, and displaced another", || {
-            let usage = server.status().unwrap().session_usage;
+            let usage = server.session_usage();
             usage.is_some_and(|usage| usage.sessions == SESSIONS_MAX && usage.evictions >= 2)
         });
     });

@@ -7,9 +7,9 @@ use std::io::Read;
 use bytes::Bytes;
 use quorate::{
     NodeId,
-    consensus::{Config, LogIndex, MemStorage, WriteSnapshotFn},
+    consensus::{Config, EntryId, MemStorage, WriteSnapshotFn},
     metrics::{Encoder, Histogram, MetricSource},
-    node::{Handle, Node, Options, RestoreError, StateMachine},
+    node::{BoxError, Handle, Node, Options, StateMachine},
     transport::{
         MemNetwork, Transport,
         tcp::{Identity, TcpOptions, TcpTransport},
@@ -27,7 +27,9 @@ impl StateMachine for Nothing {
     type Query = ();
     type Answer = ();
 
-    fn apply(&mut self, _index: LogIndex, _command: &Bytes) {}
+    fn apply(&mut self, _: EntryId, _command: &Bytes) -> Result<(), BoxError> {
+        Ok(())
+    }
 
     fn query(&self, (): ()) {}
 
@@ -35,7 +37,7 @@ impl StateMachine for Nothing {
         Box::new(|_| Ok(()))
     }
 
-    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, _snapshot: &mut dyn Read) -> Result<(), BoxError> {
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate::{
     admin::ConditionKind,
     consensus::{Storage as _, StorageWriter as _, WriteSnapshotFn},
-    node::{Host, RestoreError, StateMachine},
+    node::{BoxError, Host, StateMachine},
 };
 
 use super::*;
@@ -20,8 +20,9 @@ impl StateMachine for Sink {
     type Query = ();
     type Answer = ();
 
-    fn apply(&mut self, _index: LogIndex, _command: &Bytes) {
+    fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<(), BoxError> {
         self.0.pass();
+        Ok(())
     }
 
     fn query(&self, (): ()) {}
@@ -30,7 +31,7 @@ impl StateMachine for Sink {
         Box::new(|_| Ok(()))
     }
 
-    fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, _snapshot: &mut dyn Read) -> Result<(), BoxError> {
         Ok(())
     }
 }

@@ -166,7 +166,6 @@ impl Tls {
 
     /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose node ids
     /// are not known when the certificates are issued.
-    #[doc(hidden)]
     pub fn for_servers(self) -> Self {
         Self { names_nodes: false, ..self }
     }

@@ -2,10 +2,9 @@
 
 use std::io::Read;
 
-use bytes::Bytes;
-use quorate::{
-    consensus::{LogIndex, WriteSnapshotFn},
-    node::{RestoreError, StateMachine},
+use quorate_node::{
+    BoxError, StateMachine,
+    consensus::{Bytes, EntryId, WriteSnapshotFn},
 };
 
 /// Counts commands.
@@ -17,9 +16,9 @@ impl StateMachine for Counter {
     type Query = ();
     type Answer = u64;
 
-    fn apply(&mut self, _index: LogIndex, _command: &Bytes) -> u64 {
+    fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {
         self.0 += 1;
-        self.0
+        Ok(self.0)
     }
 
     fn query(&self, (): ()) -> u64 {
@@ -31,7 +30,7 @@ impl StateMachine for Counter {
         Box::new(move |output| output.write_all(&count.to_be_bytes()))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
         let mut count = [0; 8];
         snapshot.read_exact(&mut count)?;
         self.0 = u64::from_be_bytes(count);

@@ -5,19 +5,16 @@
 
 use std::{
     collections::VecDeque,
-    fmt::Debug,
     iter, thread,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use quorate::{
-    NodeId,
-    consensus::{Config, MemStorage, StateRole},
-    node::{Handle, Node, Options, Outcome, Ticket},
+use quorate_node::{
+    Handle, Node, Options, Ticket,
+    consensus::{Bytes, Config, MemStorage, Membership, NodeId, StateRole, StorageWriter},
+    logging,
     transport::MemNetwork,
 };
-use slog::{Discard, Logger, o};
 
 use crate::{Failure, counter::Counter, load::Load};
 
@@ -36,20 +33,42 @@ impl Cluster {
     /// # Errors
     /// Fails if a node cannot be started, or if no leader is elected.
     pub fn start(options: &Options) -> Result<Self, Failure> {
-        let voters: Vec<_> = (1..=3).map(NodeId).collect();
+        Self::start_with(options, |_, members| Ok(MemStorage::with_membership(members)))
+    }
+
+    /// Does the same with the storages that `open` returns.
+    ///
+    /// # Errors
+    /// As for [`start`](Self::start), and those of `open`.
+    pub fn start_with<W: StorageWriter + 'static>(
+        options: &Options,
+        open: impl Fn(NodeId, Membership) -> Result<W, Failure>,
+    ) -> Result<Self, Failure> {
+        let voters = [1, 2, 3].map(NodeId);
         let network = MemNetwork::new();
-        let start = |id: &NodeId| {
-            let (storage, logger) = (MemStorage::with_voters(voters.clone()), Logger::root(Discard, o!()));
-            let (config, transport) = (Config::new(*id, id.0), network.transport(*id));
+        let mut nodes = Vec::new();
+        for id in voters {
+            let config = Config::new(id, id.0);
+            let storage = open(id, Membership::of_voters(voters))?;
+            let transport = network.transport(id);
+            let logger = logging::discard();
             let node = Node::start(config, options.clone(), Counter::default(), storage, transport, logger)?;
-            network.attach(*id, node.handle());
-            Ok::<_, Failure>(node)
-        };
-        let nodes = voters.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+            network.attach(id, node.handle());
+            nodes.push(node);
+        }
         // This saves the time of an election timeout.
-        nodes.iter().take(1).for_each(|first| first.handle().campaign());
+        nodes[0].handle().campaign();
         let leader = elect(&nodes)?;
         Ok(Self { nodes, leader })
+    }
+
+    /// Proposes `command` so many times in one batch, and waits until the leader has applied it.
+    ///
+    /// # Errors
+    /// Fails if a command was not applied.
+    pub fn replicate(&self, command: &Bytes, batch: usize) -> Result<(), Failure> {
+        self.leader.propose_all(iter::repeat_n(command.clone(), batch)).wait(PATIENCE)?.into_result()?;
+        Ok(())
     }
 
     /// Keeps `outstanding` empty commands unanswered for about this time, from one thread. The thread waits for the oldest
@@ -87,7 +106,7 @@ impl Cluster {
                 under_way.push_back((now, self.leader.propose_all(iter::repeat_n(Bytes::new(), size))));
             }
             let Some((asked, oldest)) = under_way.pop_front() else { break };
-            applied(&oldest.wait(PATIENCE)?)?;
+            oldest.wait(PATIENCE)?.into_result()?;
             now = Instant::now();
             load.record_batch(now - asked, size);
         }
@@ -114,11 +133,11 @@ impl Cluster {
         load: &mut Load,
     ) -> Result<Instant, Failure> {
         let Some((asked, oldest)) = under_way.pop_front() else { return Ok(Instant::now()) };
-        applied(&oldest.wait(PATIENCE)?)?;
+        oldest.wait(PATIENCE)?.into_result()?;
         let now = Instant::now();
         load.record(now - asked);
         while let Some(outcome) = under_way.front_mut().and_then(|(_, next)| next.try_take()) {
-            applied(&outcome)?;
+            outcome.into_result()?;
             load.record(under_way.pop_front().map_or(Duration::ZERO, |(asked, _)| now - asked));
         }
         Ok(now)
@@ -144,13 +163,4 @@ fn elect(nodes: &[Node<Counter>]) -> Result<Handle<Counter>, Failure> {
         thread::sleep(Duration::from_millis(2));
     }
     Err("no leader was elected".into())
-}
-
-fn applied(outcome: &Outcome<impl Debug>) -> Result<(), Failure> {
-    match outcome {
-        Outcome::Applied(_) => Ok(()),
-        Outcome::Refused(_) | Outcome::Unknown(_) => {
-            Err(format!("a command was not applied: {outcome:?}").into())
-        }
-    }
 }

@@ -1,0 +1,50 @@
+//! How many commands a second three `Node`s commit and apply, with their threads and default settings.
+//!
+//! One client proposes a batch, and waits for its responses. Messages are handed over within the process. On
+//! disk, each node has a `DiskLog` in the target directory, and syncs it before it acknowledges.
+
+#![expect(clippy::expect_used, reason = "a bench that fails has nothing to measure")]
+
+use std::time::Duration;
+
+use criterion::{Criterion, Throughput};
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{BoxError, GroupId, Options, consensus::Bytes, logging};
+use quorate_node_benches::in_process::Cluster;
+
+fn measure(criterion: &mut Criterion, storage: &str, cluster: Cluster) -> Result<(), BoxError> {
+    let mut group = criterion.benchmark_group("node_replication");
+    for batch in [1, 16, 256] {
+        group.throughput(Throughput::Elements(batch as u64));
+        for size in [16, 256, 4096] {
+            let command = Bytes::from(vec![7; size]);
+            group.bench_function(format!("{storage} batch={batch} size={size}"), |bencher| {
+                bencher.iter(|| cluster.replicate(&command, batch).expect("healthy nodes commit"));
+            });
+        }
+    }
+    group.finish();
+    cluster.stop()
+}
+
+fn main() -> Result<(), BoxError> {
+    let mut criterion = Criterion::default()
+        .without_plots()
+        .sample_size(20)
+        .warm_up_time(Duration::from_secs(1))
+        .measurement_time(Duration::from_secs(3))
+        .configure_from_args();
+    let options = Options::default();
+    measure(&mut criterion, "memory", Cluster::start(&options)?)?;
+
+    // The system's directory for temporary files may be in memory.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let on_disk = Cluster::start_with(&options, |id, members| {
+        let path = directory.path().join(id.to_string());
+        let log = DiskLog::open(path, DiskOptions::default(), logging::discard())?;
+        Ok(log.group(GroupId::DEFAULT, id, members)?)
+    })?;
+    measure(&mut criterion, "disk", on_disk)?;
+    criterion.final_summary();
+    Ok(())
+}
