@@ -7,9 +7,12 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
+//! Clients use a [`handle`](crate::handle). The loop keeps what it knows about each node in a
+//! [`driver`](crate::driver). Each other part has the folder of its name.
+//!
 //! A command takes three iterations of its leader's loop:
 //!
-//! 1. It arrives as an [`Event::Request`], and is [proposed](Driver::propose). The next [`Ready`](Driver::handle_ready) has
+//! 1. It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next [`Ready`](Driver::handle_ready) has
 //!    its entry for the writer, and the appends for the followers.
 //! 2. The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit the entry. The
 //!    next `Ready` has it for the applier, which answers the client.
@@ -95,8 +98,11 @@ impl<C: Clock> MainLoop<C> {
 
     fn iterate(&mut self, first: Option<(NodeKey, Event)>, begin: Duration) -> Tasks {
         self.receive(first);
-        for _ in 0..self.limit {
-            let Some((key, request)) = self.requests.pop_front() else { break };
+        let mut calls = 0;
+        while calls < self.limit
+            && let Some((key, request)) = self.requests.pop_front()
+        {
+            calls += request.calls();
             self.with_node(key, |node, _, clock| {
                 node.on_request(request, clock);
                 Ok(())
@@ -132,7 +138,7 @@ impl<C: Clock> MainLoop<C> {
     fn receive(&mut self, mut next: Option<(NodeKey, Event)>) {
         let mut handled = 0;
         while let Some((key, event)) = next {
-            handled += usize::from(!matches!(event, Event::Request(_)));
+            handled += usize::from(!matches!(event, Event::Request(_) | Event::Commands(_)));
             self.on_event(key, event);
             next = if handled < self.limit { self.events.try_recv().ok() } else { None };
         }
@@ -141,6 +147,11 @@ impl<C: Clock> MainLoop<C> {
     fn on_event(&mut self, key: NodeKey, event: Event) {
         match event {
             Event::Request(request) => self.requests.push_back((key, request)),
+            Event::Commands(open) => {
+                if let Some(proposal) = open.lock().take() {
+                    self.requests.push_back((key, Request::ProposeEach(proposal)));
+                }
+            }
             Event::Peer(event) => self.with_node(key, |node, _, clock| node.on_peer_event(event, clock)),
             Event::Written(report) => self.update(key, |node| node.driver.on_written(report)),
             Event::Applied(report) => self.update(key, |node| node.driver.on_applied(*report)),
@@ -187,7 +198,7 @@ impl<C: Clock> MainLoop<C> {
 
 impl RunningNode {
     fn on_peer_event(&mut self, event: PeerEvent, clock: &impl Clock) -> Result<(), StopReason> {
-        self.shared.messages.release();
+        self.shared.messages.release(1);
         let driver = &mut self.driver;
         match event {
             PeerEvent::Message(envelope) => {

@@ -305,10 +305,13 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn complete_current<T: Send + 'static>(&self, outcomes: impl IntoIterator<Item = Outcome<T>>) -> WakeUp {
+    fn complete_current<T: Send + 'static>(
+        &self,
+        outcomes: impl IntoIterator<Item = Outcome<T>>,
+    ) -> Vec<WakeUp> {
         // Release the lock before the client gets its outcome, because a callback may take long.
         let waiter = self.waiters.lock().current.take();
-        waiter.map_or(WakeUp::NOOP, |waiter| waiter.complete(outcomes))
+        waiter.map_or_else(Vec::new, |waiter| waiter.complete(outcomes))
     }
 
     /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
@@ -417,7 +420,7 @@ impl<S: StateMachine> Applier<S> {
         for (first, waiter) in waiters {
             report.responses += waiter.count();
             let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);
-            wakes.extend(Some(waiter.complete(own)).filter(WakeUp::is_due));
+            wakes.extend(waiter.complete(own));
         }
         // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
         // and does not compete with this thread for the processor after each one.
@@ -435,8 +438,7 @@ impl<S: StateMachine> Applier<S> {
             self.activity.begin(Call::Query);
             let answer = query.downcast().ok().map(|query| self.state_machine.query(*query));
             report.answers += 1;
-            let wake = self.complete_current(answer.map(Outcome::Applied));
-            wakes.extend(Some(wake).filter(WakeUp::is_due));
+            wakes.extend(self.complete_current(answer.map(Outcome::Applied)));
             slice.end_call(&self.activity);
         }
         // As with responses, fill all tickets before any thread is woken.

@@ -23,6 +23,8 @@ pub(crate) struct Context {
     pub(crate) heartbeat_ticks: u64,
     /// The maximum size of the stored entries that wait for the applier of a follower.
     pub(super) max_backlog_bytes: u64,
+    /// The maximum size of single commands that are proposed as one batch.
+    pub(super) max_shared_bytes: usize,
     pub(crate) counters: Counters,
     pub(crate) conditions: Conditions,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
@@ -36,6 +38,7 @@ impl Context {
         let (election_ticks, heartbeat_ticks) = (config.election_ticks.into(), config.heartbeat_ticks.into());
         Self {
             max_backlog_bytes: options.catch_up_log_bytes.max(config.max_applying_bytes as u64),
+            max_shared_bytes: config.max_entry_bytes.min(config.max_uncommitted_bytes / 16),
             options,
             election_ticks,
             heartbeat_ticks,

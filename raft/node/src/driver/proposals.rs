@@ -28,6 +28,9 @@ use crate::{
 /// than the timeout to cross a link would be repeated for ever.
 const BYTES_PER_TICK: usize = 8 << 10;
 
+/// More than an entry and a timestamp add to the size of a command.
+const ENTRY_BYTES: usize = 64;
+
 /// One or more commands that a client has proposed together.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Bytes>,
@@ -91,6 +94,20 @@ impl Proposals {
         }
         self.queued += proposal.commands.len();
         self.queue.push_back((proposal, context.now() + context.options.leader_timeout_ticks()));
+    }
+
+    /// Does the same for single commands that share a batch. A batch is refused as a whole, so they stay
+    /// together only if none of them could be the reason for that. A follower cannot know this.
+    pub(crate) fn admit_each(&mut self, mut proposal: Proposal, raw: &RawNode, context: &mut Context) {
+        let bytes: usize = proposal.commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
+        let has_room = self.len() + proposal.commands.len() <= context.options.max_pending_requests;
+        if raw.role() == StateRole::Leader && has_room && bytes <= context.max_shared_bytes {
+            return self.admit(proposal, raw, context);
+        }
+        for command in proposal.commands {
+            let waiter = proposal.waiter.split_front(1);
+            self.admit(Proposal { commands: vec![command], term: None, waiter }, raw, context);
+        }
     }
 
     /// Returns whether the first proposal in the queue need not wait any longer.

@@ -51,7 +51,9 @@ impl<S: StateMachine> Handle<S> {
     /// [`Options::request_timeout`](crate::Options::request_timeout). While the leader stays the
     /// same, the commands of one caller are applied in the order in which they were proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
-        self.propose_batch(vec![command.into()], None, Outcomes::only)
+        let (completion, ticket) = self.ticket();
+        self.shared.propose(command.into(), completion);
+        ticket
     }
 
     /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to all of

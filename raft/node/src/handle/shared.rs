@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -10,18 +10,18 @@ use std::{
 
 use crate::{
     applier::activity::Activity,
-    consensus::{NodeId, StateRole},
-    driver::Driver,
-    env::sync::Mutex,
+    consensus::{Bytes, NodeId, StateRole},
+    driver::{Driver, proposals::Proposal},
+    env::{Instant, sync::Mutex},
     error::StopReason,
     extension::Check,
     leadership::guard::SharedGuard,
     main_loop::{
         clock::SystemClock,
-        event::{Event, LoopSender, PeerEvent, Request},
+        event::{Event, LoopSender, OpenProposal, PeerEvent, Request},
     },
     metrics::{AddedSources, node::NodeMetrics},
-    request::outcome::RefusalReason,
+    request::{batch::Waiter, outcome::RefusalReason, ticket::Completion},
     status::NodeStatus,
     util::notifier::Notifier,
 };
@@ -33,6 +33,9 @@ pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) to_loop: LoopSender,
     pub(crate) requests: QueueLimit,
+    /// The latest single commands, unless a request has come since then that they must not overtake.
+    open: Mutex<Weak<OpenProposal>>,
+    max_open_commands: usize,
     pub(crate) messages: QueueLimit,
     pub(crate) check: Check,
     /// The node's clock.
@@ -74,8 +77,8 @@ impl QueueLimit {
         has_room
     }
 
-    pub(crate) fn release(&self) {
-        self.queued.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn release(&self, count: usize) {
+        self.queued.fetch_sub(count, Ordering::Relaxed);
     }
 }
 
@@ -91,6 +94,8 @@ impl Shared {
             id: driver.raw.id(),
             to_loop,
             requests: QueueLimit::new(options.max_pending_requests),
+            open: Mutex::default(),
+            max_open_commands: options.overrides.max_events_per_iteration,
             messages: QueueLimit::new(options.overrides.max_pending_messages),
             check: driver.proposals.check,
             clock,
@@ -106,15 +111,55 @@ impl Shared {
         }
     }
 
+    /// Takes the room for a request in the queue.
+    fn admit(&self) -> Result<(), RefusalReason> {
+        if self.stopped.get().is_some() {
+            return Err(RefusalReason::Stopped);
+        }
+        if self.requests.acquire(0) { Ok(()) } else { Err(RefusalReason::Busy) }
+    }
+
     /// Sends a request to the loop, or refuses it.
     pub(crate) fn request(&self, request: Request) {
-        if self.stopped.get().is_some() {
-            self.refuse(request, RefusalReason::Stopped);
-        } else if self.requests.acquire(0) {
-            self.to_loop.send(Event::Request(request));
-        } else {
-            self.refuse(request, RefusalReason::Busy);
+        if let Err(reason) = self.admit() {
+            return self.refuse(request, reason);
         }
+        // A query may always see later commands.
+        let keeps_order = !matches!(request, Request::Read(_));
+        self.to_loop.send(Event::Request(request));
+        if keeps_order {
+            *self.open.lock() = Weak::new();
+        }
+    }
+
+    /// Adds a single command to those that the loop has not taken yet, or sends it, or refuses it.
+    pub(super) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
+        let known = (self.check)(&command).map_err(|_| RefusalReason::UnknownCommand);
+        if let Err(reason) = known.and_then(|()| self.admit()) {
+            return self.refuse(Request::ProposeEach(self.proposal(command, completion)), reason);
+        }
+        let latest = self.open.lock().upgrade();
+        if let Some(latest) = latest
+            && let Some(proposal) = &mut *latest.lock()
+            && proposal.commands.len() < self.max_open_commands
+        {
+            proposal.commands.push(command);
+            return proposal.waiter.push(completion);
+        }
+        let next = Arc::new(Mutex::new(Some(self.proposal(command, completion))));
+        // No other thread may add to this proposal before it has its place in the channel.
+        let mut open = self.open.lock();
+        *open = Arc::downgrade(&next);
+        self.to_loop.send(Event::Commands(next));
+    }
+
+    /// Begins a batch of single commands. In the metrics, the time of each counts from now.
+    fn proposal<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) -> Proposal {
+        let metrics = Arc::clone(&self.metrics);
+        let begin = Instant::now();
+        let record =
+            Box::new(move |outcome: &_, count| metrics.commands.record(outcome, begin.elapsed(), count));
+        Proposal { commands: vec![command], term: None, waiter: Waiter::separate(completion, record) }
     }
 
     /// Refuses a request, and names the last published leader.

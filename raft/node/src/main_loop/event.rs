@@ -1,12 +1,12 @@
 //! What the channel of a main loop carries, and the end at which other threads send it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     applier::ApplyReport,
     consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
     driver::{membership::MembershipChange, proposals::Proposal, reads::Read, snapshots::SnapshotMade},
-    env::channel::Sender,
+    env::{channel::Sender, sync::Mutex},
     error::StopReason,
     main_loop::running_node::RunningNode,
     quiesce::QuiesceSignal,
@@ -23,10 +23,11 @@ pub(crate) struct NodeKey(pub(crate) u64);
 
 /// An event for one node of a loop.
 ///
-/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first two kinds check a
+/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first three kinds check a
 /// [limit](crate::handle::shared::QueueLimit) first. The others only come in answer to the loop, or from the node's owner.
 pub(crate) enum Event {
     Request(Request),
+    Commands(Arc<OpenProposal>),
     Peer(PeerEvent),
     Written(WriteReport),
     Applied(Box<ApplyReport>),
@@ -38,9 +39,15 @@ pub(crate) enum Event {
     Close,
 }
 
+/// Single commands with an outcome each. Clients add to them until the loop takes them, so that a busy loop
+/// handles one event for many commands.
+pub(crate) type OpenProposal = Mutex<Option<Proposal>>;
+
 /// The requests of clients: see the methods of [`Handle`](crate::Handle).
 pub(crate) enum Request {
     Propose(Proposal),
+    /// Single commands that share a batch.
+    ProposeEach(Proposal),
     Read(Read),
     ChangeMembership(Box<MembershipChange>),
     TransferLeader(NodeId, Completion<()>),
@@ -90,10 +97,17 @@ impl PeerEvent {
 }
 
 impl Request {
+    /// Returns for how many calls of clients this stands.
+    pub(crate) fn calls(&self) -> usize {
+        if let Self::ProposeEach(proposal) = self { proposal.commands.len() } else { 1 }
+    }
+
     /// Refuses the request: tells its client that it has had no effect and never will.
     pub(crate) fn refuse(self, reason: RefusalReason, leader: Option<NodeId>) {
         match self {
-            Self::Propose(Proposal { waiter, .. }) | Self::Read(Read { waiter, .. }) => {
+            Self::Propose(Proposal { waiter, .. })
+            | Self::ProposeEach(Proposal { waiter, .. })
+            | Self::Read(Read { waiter, .. }) => {
                 waiter.fail(Outcome::refused(reason, leader));
             }
             Self::ChangeMembership(change) => change.completion.complete(Outcome::refused(reason, leader)),

@@ -103,8 +103,8 @@ impl WriteMode {
 
 impl RunningNode {
     pub(crate) fn on_request(&mut self, request: Request, clock: &impl Clock) {
-        self.shared.requests.release();
-        if !matches!(request, Request::Propose(_) | Request::Read(_)) {
+        self.shared.requests.release(request.calls());
+        if !matches!(request, Request::Propose(_) | Request::ProposeEach(_) | Request::Read(_)) {
             // This request takes effect at once, and must not overtake the commands that came before it.
             self.driver.log_clock.iter_mut().for_each(|log_clock| log_clock.advance(clock.now()));
             self.driver.propose();
@@ -118,6 +118,7 @@ impl RunningNode {
         self.quiescence.on_request();
         match request {
             Request::Propose(proposal) => proposals.admit(proposal, raw, context),
+            Request::ProposeEach(proposal) => proposals.admit_each(proposal, raw, context),
             Request::Read(read) => reads.admit(read, raw.leader(), context),
             Request::ChangeMembership(change) => {
                 membership.propose(*change, raw, dispatch.last.index, context);

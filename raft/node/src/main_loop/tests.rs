@@ -32,6 +32,7 @@ use crate::{
 
 mod leases;
 mod notices;
+mod shared_batches;
 
 /// A clock that the test moves.
 pub(crate) struct ManualClock {
@@ -92,7 +93,8 @@ impl Bench {
     }
 
     fn with_options(size: u64, config: Config, options: &Options) -> Self {
-        let options = Options { tick: TICK, ..options.clone() };
+        let mut options = Options { tick: TICK, ..options.clone() };
+        options.overrides.max_events_per_iteration = LIMIT;
         Self::open(config, &options, MemStorage::with_voters((1..=size).map(NodeId)), Duration::ZERO)
     }
 
@@ -392,4 +394,21 @@ fn transport_panic_is_attributed_to_the_transport() {
     bench.iterate();
     let reason = bench.handle.stop_reason().unwrap();
     assert!(matches!(reason, StopReason::Panicked { part: Component::Transport, .. }), "{reason}");
+}
+
+#[test]
+fn messages_that_the_transport_leaves_in_the_vector_are_not_sent_again() {
+    struct Copying(Sent);
+    impl Transport for Copying {
+        fn send(&mut self, messages: &mut Vec<Envelope>) {
+            self.0.send(&mut messages.clone());
+        }
+    }
+    let mut bench = Bench::new(3);
+    bench.node_mut().transport = Box::new(Copying(bench.sent.clone()));
+    for _ in 0..3 {
+        bench.deliver(Bench::heartbeat());
+        bench.run();
+    }
+    assert_eq!(bench.sent.count("heartbeat_response"), 3);
 }

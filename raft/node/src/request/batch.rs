@@ -1,10 +1,12 @@
 //! A batch: the commands that a client has proposed together, or a single query. They share one ticket.
+//!
+//! Single commands that arrive one after the other form a batch too, but each keeps its own ticket.
 
-use std::{any::Any, convert::Infallible, ops::Range, sync::Arc};
+use std::{any::Any, convert::Infallible, mem, ops::Range, sync::Arc};
 
 use super::{
     outcome::{Outcome, Refusal, UnknownReason},
-    ticket::{WakeUp, stopped},
+    ticket::{Completion, WakeUp, stopped},
 };
 use crate::env::sync::Mutex;
 
@@ -23,8 +25,14 @@ pub(crate) struct Waiter {
 /// The outcome of a request that gets no response.
 pub(crate) type NoResponse = Outcome<Infallible>;
 
+enum Batch<T> {
+    Together(Collector<T>),
+    /// Each request gets its outcome at once. The function is told how many have got which.
+    Separate(Vec<Option<Completion<T>>>, Record<T>),
+}
+
 /// Collects the outcomes of a batch until it has all of them.
-struct Batch<T> {
+struct Collector<T> {
     outcomes: Outcomes<T>,
     /// The number of requests without an outcome.
     open: usize,
@@ -41,10 +49,19 @@ pub struct Outcomes<T> {
 }
 
 type Finish<T> = Box<dyn FnOnce(Outcomes<T>) -> WakeUp + Send>;
+type Record<T> = Box<dyn Fn(&Outcome<T>, usize) + Send>;
 
 /// A [`Batch`] with responses of any type.
 trait AnyBatch: Any + Send + Sync {
     fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
+}
+
+impl dyn AnyBatch {
+    fn downcast<T: 'static>(&self) -> Option<&Mutex<Batch<T>>> {
+        let batch = (self as &dyn Any).downcast_ref();
+        debug_assert!(batch.is_some(), "the client waits for responses of another type");
+        batch
+    }
 }
 
 impl<T> Outcomes<T> {
@@ -86,8 +103,28 @@ impl Waiter {
         count: usize,
         finish: impl FnOnce(Outcomes<T>) -> WakeUp + Send + 'static,
     ) -> Self {
-        let batch = Batch { outcomes: Outcomes::new(count), open: count, finish: Some(Box::new(finish)) };
+        let collector =
+            Collector { outcomes: Outcomes::new(count), open: count, finish: Some(Box::new(finish)) };
+        Self::of(Batch::Together(collector), count)
+    }
+
+    /// Creates the waiter for a request with its own ticket, to which others may be [added](Self::push).
+    pub(crate) fn separate<T: Send + 'static>(first: Completion<T>, record: Record<T>) -> Self {
+        Self::of(Batch::Separate(vec![Some(first)], record), 1)
+    }
+
+    fn of<T: Send + 'static>(batch: Batch<T>, count: usize) -> Self {
         Self { batch: Arc::new(Mutex::new(batch)), positions: 0..count, is_in_doubt: false }
+    }
+
+    /// Adds a request to a [separate](Self::separate) batch that was not split yet.
+    pub(crate) fn push<T: Send + 'static>(&mut self, completion: Completion<T>) {
+        if let Some(batch) = self.batch.downcast()
+            && let Batch::Separate(completions, _) = &mut *batch.lock()
+        {
+            completions.push(Some(completion));
+            self.positions.end += 1;
+        }
     }
 
     /// Returns the number of requests for which the client waits.
@@ -111,17 +148,18 @@ impl Waiter {
     pub(crate) fn complete<T: Send + 'static>(
         mut self,
         outcomes: impl IntoIterator<Item = Outcome<T>>,
-    ) -> WakeUp {
-        let batch = (&*self.batch as &dyn Any).downcast_ref::<Mutex<Batch<T>>>();
-        debug_assert!(batch.is_some(), "the client waits for responses of another type");
+    ) -> Vec<WakeUp> {
+        let Some(batch) = self.batch.downcast() else { return Vec::new() };
         let outcomes = outcomes.into_iter().take(self.positions.len());
-        batch.map_or(WakeUp::NOOP, |batch| put(batch, outcomes.zip(&mut self.positions)))
+        put(batch, outcomes.zip(&mut self.positions))
     }
 
     /// Tells the client that none of the requests gets a response, and why.
     #[expect(clippy::needless_pass_by_value, reason = "every caller creates the outcome for this call")]
     pub(crate) fn fail(mut self, outcome: NoResponse) {
-        self.batch.fail(std::mem::take(&mut self.positions), &outcome);
+        if !self.positions.is_empty() {
+            self.batch.fail(mem::take(&mut self.positions), &outcome);
+        }
     }
 }
 
@@ -139,21 +177,47 @@ impl<T: Send + 'static> AnyBatch for Mutex<Batch<T>> {
     }
 }
 
-/// Adds outcomes with their positions. The last one finishes the batch.
-fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, usize)>) -> WakeUp {
+/// Adds outcomes with their positions. Returns the clients to wake.
+///
+/// The lock is released before a ticket is filled, because that may call a callback of the client.
+fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, usize)>) -> Vec<WakeUp> {
     let mut batch = batch.lock();
-    for (outcome, position) in outcomes {
-        batch.open -= 1;
-        match outcome {
-            Outcome::Applied(response) => batch.outcomes.responses[position] = Some(response),
-            Outcome::Refused(refusal) => _ = batch.outcomes.refusal.get_or_insert(refusal),
-            Outcome::Unknown(reason) => _ = batch.outcomes.unknown.get_or_insert(reason),
+    match &mut *batch {
+        Batch::Together(collector) => {
+            let finished = collector.add(outcomes);
+            drop(batch);
+            finished.into_iter().map(|(finish, outcomes)| finish(outcomes)).filter(WakeUp::is_due).collect()
+        }
+        Batch::Separate(completions, record) => {
+            let done: Vec<_> = outcomes.map(|(outcome, at)| (outcome, completions[at].take())).collect();
+            for alike in done.chunk_by(|one, next| mem::discriminant(&one.0) == mem::discriminant(&next.0)) {
+                record(&alike[0].0, alike.len());
+            }
+            drop(batch);
+            let wakes = done.into_iter().filter_map(|(outcome, completion)| Some(completion?.fill(outcome)));
+            wakes.filter(WakeUp::is_due).collect()
         }
     }
-    let is_complete = batch.open == 0;
-    let Some(finish) = batch.finish.take_if(|_| is_complete) else { return WakeUp::NOOP };
-    let outcomes = std::mem::replace(&mut batch.outcomes, Outcomes::new(0));
-    // Release the lock first, because this may call a callback of the client.
-    drop(batch);
-    finish(outcomes)
+}
+
+impl<T> Collector<T> {
+    /// After the last outcome, returns all of them with the function that takes them.
+    fn add(
+        &mut self,
+        outcomes: impl Iterator<Item = (Outcome<T>, usize)>,
+    ) -> Option<(Finish<T>, Outcomes<T>)> {
+        let all = &mut self.outcomes;
+        for (outcome, position) in outcomes {
+            self.open -= 1;
+            match outcome {
+                Outcome::Applied(response) => all.responses[position] = Some(response),
+                Outcome::Refused(refusal) => all.refusal = all.refusal.or(Some(refusal)),
+                Outcome::Unknown(reason) => all.unknown = all.unknown.or(Some(reason)),
+            }
+        }
+        if self.open > 0 {
+            return None;
+        }
+        Some((self.finish.take()?, mem::replace(all, Outcomes::new(0))))
+    }
 }

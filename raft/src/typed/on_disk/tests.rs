@@ -11,8 +11,10 @@ use std::{
 use super::*;
 use crate::{
     consensus::EntryId,
-    internals::{THREAD_ROLE, ThreadRole},
-    node::StateMachine as _,
+    node::{
+        StateMachine as _,
+        internals::{THREAD_ROLE, ThreadRole},
+    },
     replica::test_support::{Host, ReplicaMachine},
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
