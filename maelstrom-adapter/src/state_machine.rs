@@ -2,7 +2,7 @@
 
 use std::{
     cell::RefCell,
-    io::{self, Read},
+    io::Read,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
 };
@@ -10,10 +10,11 @@ use std::{
 use bytes::Bytes;
 use maelstrom::{Error, ErrorCode, Result};
 use parking_lot::Mutex;
-use quorate_node::typed::{decode, decode_command, encode};
 use quorate_node::{
-    Replicated, RestoreError, StateMachine, UnknownCommand,
-    consensus::{LogIndex, WriteSnapshotFn},
+    BoxError, Options, Replicated, StartError, StateMachine, UnknownCommand,
+    consensus::{Entry, EntryId, WriteSnapshotFn},
+    extension::{Extension, Report, Setup},
+    typed::{Typed, decode_command},
 };
 
 /// A replicated state that survives panics of its commands.
@@ -21,14 +22,14 @@ use quorate_node::{
 /// If a command panics, it may leave the state partly changed. In this case, the state is restored from the copy that was
 /// made for the latest snapshot, and the commands since then. So the command has no effect, which is the same on all nodes.
 pub(crate) struct PanicSafe<S> {
-    state: S,
-    backup: RefCell<Backup<S>>,
+    state: Typed<S>,
+    backup: RefCell<Backup<Typed<S>>>,
 }
 
 struct Backup<S> {
     /// Is shared with the thread that writes a snapshot.
     state: Arc<Mutex<S>>,
-    since: Vec<Bytes>,
+    since: Vec<Entry>,
 }
 
 impl<S: Clone> Backup<S> {
@@ -39,18 +40,22 @@ impl<S: Clone> Backup<S> {
 
 impl<S: Replicated> PanicSafe<S> {
     pub(crate) fn new(state: S) -> Self {
+        let state = Typed::new(state);
         Self { backup: RefCell::new(Backup::of(&state)), state }
     }
 
     /// Restores the state.
-    fn recover(&mut self) {
+    fn roll_back(&mut self) -> Result<(), BoxError> {
         let backup = self.backup.get_mut();
-        let mut state = backup.state.lock().clone();
-        for command in backup.since.iter().filter_map(|command| decode_command(command).ok()) {
-            state.apply(command);
+        self.state = backup.state.lock().clone();
+        for entry in &backup.since {
+            if !self.state.intercept(entry)? {
+                self.state.apply(entry.id, entry.data())?;
+            }
         }
         // The next panic need not repeat these commands.
-        *self = Self::new(state);
+        *backup = Backup::of(&self.state);
+        Ok(())
     }
 }
 
@@ -62,47 +67,62 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     /// `None` if the command is not read-only.
     type Answer = Result<Option<S::Reply>>;
 
-    fn apply(&mut self, index: LogIndex, command: &Bytes) -> Self::Response {
-        // A node calls `try_apply` directly, and not this method.
-        self.try_apply(index, command)
-            .unwrap_or_else(|unknown| Err(Error::new(ErrorCode::NotSupported, unknown.to_string())))
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError> {
+        match unless_it_panics(|| self.state.apply(id, command)) {
+            Ok(reply) => {
+                self.backup.get_mut().since.push(Entry::command(id, command.clone()));
+                Ok(Ok(reply?))
+            }
+            Err(panic) => {
+                self.roll_back()?;
+                Ok(Err(panic))
+            }
+        }
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        decode_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new)
-    }
-
-    fn try_apply(&mut self, _index: LogIndex, command: &Bytes) -> Result<Self::Response, UnknownCommand> {
-        let request = decode_command(command).map_err(UnknownCommand::new)?;
-        let reply = unless_it_panics(|| self.state.apply(request));
-        if reply.is_ok() {
-            self.backup.get_mut().since.push(command.clone());
-        } else {
-            self.recover();
-        }
-        Ok(reply)
+        Typed::<S>::check(command)
     }
 
     fn query(&self, command: Bytes) -> Self::Answer {
         let Ok(request) = decode_command(&command) else { return Ok(None) };
-        unless_it_panics(|| self.state.query(&request))
+        unless_it_panics(|| self.state.state().query(&request))
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
         let backup = Backup::of(&self.state);
         let state = Arc::clone(&backup.state);
         self.backup.replace(backup);
-        Box::new(move |output| {
-            let bytes = encode(&*state.lock()).map_err(io::Error::other)?;
-            output.write_all(&bytes)
-        })
+        Box::new(move |output| state.lock().snapshot()(output))
     }
 
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), RestoreError> {
-        let mut bytes = Vec::new();
-        snapshot.read_to_end(&mut bytes)?;
-        *self = Self::new(decode(&bytes).map_err(RestoreError::new)?);
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        self.state.restore(last, snapshot)?;
+        self.backup.replace(Backup::of(&self.state));
         Ok(())
+    }
+
+    fn extension(&mut self) -> Option<&mut dyn Extension> {
+        Some(self)
+    }
+}
+
+/// Lets time pass for the state.
+impl<S: Replicated> Extension for PanicSafe<S> {
+    fn setup(&self, options: &Options) -> Result<Setup, StartError> {
+        self.state.setup(options)
+    }
+
+    fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError> {
+        let is_applied = self.state.intercept(entry)?;
+        if is_applied {
+            self.backup.get_mut().since.push(entry.clone());
+        }
+        Ok(is_applied)
+    }
+
+    fn report(&self) -> Report {
+        self.state.report()
     }
 }
 
@@ -117,6 +137,7 @@ pub(crate) fn unless_it_panics<T>(call: impl FnOnce() -> T) -> Result<T> {
 mod tests {
     use std::collections::HashMap;
 
+    use quorate_node::typed::encode;
     use serde::{Deserialize, Serialize};
     use serde_json::{Value, json};
 
@@ -153,7 +174,7 @@ mod tests {
 
     fn apply(machine: &mut PanicSafe<Map>, request: Value) -> Result<Value> {
         let request: Request = serde_json::from_value(request).unwrap();
-        machine.apply(LogIndex(1), &encode(&request).unwrap()).flatten()
+        machine.apply(EntryId::ZERO, &encode(&request).unwrap()).unwrap().flatten()
     }
 
     fn put(number: usize) -> Value {
@@ -169,21 +190,21 @@ mod tests {
                 drop(machine.snapshot());
             }
             if number % 20 == 2 {
-                let before = machine.state.clone();
+                let before = machine.state.state().clone();
                 let remove = json!({ "type": "remove", "keys": [[number], "none"] });
                 assert_eq!(apply(&mut machine, remove).unwrap_err().code(), ErrorCode::Crash);
-                assert_eq!(machine.state, before);
+                assert_eq!(machine.state.state(), &before);
             }
         }
         apply(&mut machine, json!({ "type": "remove", "keys": [[5]] })).unwrap();
-        assert_eq!(machine.state.0.len(), 99);
+        assert_eq!(machine.state.state().0.len(), 99);
     }
 
     #[test]
     fn commands_make_no_copy_of_the_state() {
         let mut machine = PanicSafe::new(Map::default());
         (0..5000).for_each(|number| drop(apply(&mut machine, put(number))));
-        assert_eq!(*machine.backup.borrow().state.lock(), Map::default());
+        assert_eq!(*machine.backup.borrow().state.lock().state(), Map::default());
     }
 
     #[test]
@@ -193,11 +214,11 @@ mod tests {
         let mut bytes = Vec::new();
         machine.snapshot()(&mut bytes).unwrap();
         let mut restored = PanicSafe::new(Map::default());
-        restored.restore(&mut &*bytes).unwrap();
-        assert_eq!(restored.state, machine.state);
-        assert!(restored.restore(&mut &bytes[..bytes.len() - 1]).is_err(), "cut short");
+        restored.restore(EntryId::ZERO, &mut &*bytes).unwrap();
+        assert_eq!(restored.state.state(), machine.state.state());
+        assert!(restored.restore(EntryId::ZERO, &mut &bytes[..bytes.len() - 1]).is_err(), "cut short");
         apply(&mut restored, json!({ "type": "remove", "keys": ["none"] })).unwrap_err();
-        assert_eq!(restored.state, machine.state);
+        assert_eq!(restored.state.state(), machine.state.state());
     }
 
     #[test]
@@ -205,7 +226,7 @@ mod tests {
         for command in [json!({ "type": "clear" }), json!({ "type": "remove", "keys": [], "all": true })] {
             let command = encode(&command).unwrap();
             assert!(PanicSafe::<Map>::check(&command).is_err());
-            assert!(PanicSafe::new(Map::default()).try_apply(LogIndex(1), &command).is_err());
+            assert!(PanicSafe::new(Map::default()).apply(EntryId::ZERO, &command).is_err());
         }
     }
 }

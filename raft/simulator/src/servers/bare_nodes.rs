@@ -2,7 +2,7 @@
 //!
 //! TCP hides these faults from servers, but other transports have them. Each node runs a client in its own process.
 
-use std::{collections::BTreeMap, io::Read, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::Read, path::Path, sync::Arc, time::Duration};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -16,10 +16,12 @@ use quorate::{
     node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
     transport::{Inbox as _, Transport},
     typed,
+    typed::OnDiskStateMachine as _,
 };
 
 use super::{
     Abort, Step, TICK,
+    database::Database,
     history::check_rules,
     hosts::{RESTART_AFTER, ip},
     injector::Injector,
@@ -42,7 +44,13 @@ const LATE_MAX: Duration = Duration::from_secs(3);
 
 /// The [ledger](super::ledger) as a state machine that works with bytes: see [`command`].
 #[derive(Default)]
-struct Ledger(Contents);
+struct Ledger {
+    contents: Contents,
+    /// The last command or snapshot in it.
+    last: EntryId,
+    /// For a state on disk. It is in the root directory.
+    database: Option<Database<1>>,
+}
 
 /// Encodes the command with this number. The command `after` must be applied before it, and the command
 /// `before` must not. 0 stands for no command.
@@ -56,33 +64,54 @@ impl StateMachine for Ledger {
     type Query = bool;
     type Answer = Contents;
 
-    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Contents, BoxError> {
+    fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Contents, BoxError> {
+        self.last = id;
         let mut command = command.clone();
         let [number, after, before] = [(); 3].map(|()| command.get_u64());
-        if after != 0 && !self.0.positions.contains_key(&after) {
-            self.0.view.broken_rule =
+        if after != 0 && !self.contents.positions.contains_key(&after) {
+            self.contents.view.broken_rule =
                 Some(format!("command {number} was applied without {after} of its batch"));
         }
-        if self.0.positions.contains_key(&before) {
-            self.0.view.broken_rule = Some(format!("command {before} has overtaken {number}"));
+        if self.contents.positions.contains_key(&before) {
+            self.contents.view.broken_rule = Some(format!("command {before} has overtaken {number}"));
         }
-        Ok(Contents::of_view(self.0.apply(&Command::Append(number))))
+        Ok(Contents::of_view(self.contents.apply(&Command::Append(number))))
     }
 
     fn query(&self, is_complete: bool) -> Contents {
-        if is_complete { self.0.clone() } else { Contents::of_view(self.0.view.clone()) }
+        if is_complete { self.contents.clone() } else { Contents::of_view(self.contents.view.clone()) }
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        let bytes = typed::encode(&self.0).unwrap_or_default();
+        let bytes = typed::encode(&self.contents).unwrap_or_default();
         Box::new(move |output| output.write_all(&bytes))
     }
 
-    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+    fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        self.last = last;
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        self.0 = typed::decode(&bytes)?;
+        self.contents = typed::decode(&bytes)?;
         Ok(())
+    }
+
+    fn end_batch(&mut self) -> Result<(), BoxError> {
+        let Some(database) = &mut self.database else { return Ok(()) };
+        database.store(&self.contents, &typed::encode(&self.last)?)
+    }
+
+    fn recover(&mut self) -> Result<Option<EntryId>, BoxError> {
+        let Some(database) = &self.database else { return Ok(None) };
+        self.contents = database.view()?;
+        if let Some(last) = database.metadata(0)? {
+            self.last = typed::decode(&last)?;
+        }
+        Ok(Some(self.last))
+    }
+
+    fn sync(&mut self) -> Result<(), BoxError> {
+        self.database.as_mut().ok_or("a state in memory was told to sync")?.sync()?;
+        Ok(os::file_system().sync_directory(Path::new("/"))?)
     }
 }
 
@@ -242,7 +271,7 @@ impl Program {
     }
 
     /// Runs the node until it stops by itself, and returns the reason.
-    fn run(&self) -> Result<StopReason, Box<dyn std::error::Error>> {
+    fn run(&self) -> Result<StopReason, BoxError> {
         let (plan, id) = (&self.context.plan, NodeId(self.at as u64 + 1));
         let logger = self.context.logger(format!("m{}", id.0));
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
@@ -251,8 +280,9 @@ impl Program {
         let storage = FallibleStorage { log, program: self.clone() };
         // The program does not bother to choose a new seed for each start.
         let config = plan.nodes.config(id, id.0);
-        let node =
-            Node::start(config, plan.nodes.options(), Ledger::default(), storage, self.clone(), logger)?;
+        let database = plan.on_disk.then(|| Database::open(Path::new("/"))).transpose()?;
+        let ledger = Ledger { database, ..Ledger::default() };
+        let node = Node::start(config, plan.nodes.options(), ledger, storage, self.clone(), logger)?;
         for (name, body) in
             [("receiver", Self::receive as fn(&Self, &Handle<Ledger>)), ("client", Self::use_node)]
         {
@@ -269,7 +299,11 @@ impl Program {
                 let handle = handle.clone();
                 let program = self.clone();
                 os::spawn("operator", move || match op {
-                    AdminOp::Transfer(_) => drop(handle.transfer_leader(node)),
+                    AdminOp::Transfer(_) => {
+                        let _outcome = handle.transfer_leader(node).wait(100 * TICK);
+                        // The last entry may be the no-op of the new leader, of which no state is told.
+                        drop(handle.snapshot());
+                    }
                     _ => program.change_role(&handle, node, matches!(op, AdminOp::Promote(_))),
                 });
             }
@@ -330,6 +364,8 @@ impl Program {
             match random.pick(&[None, None, Some(Consistency::Linearizable), Some(Consistency::Lease)]) {
                 Some(Some(consistency)) => drop(self.request(None, || handle.query_at(false, *consistency))),
                 _ if random.per_mille(300) => self.append_several(handle, &mut random),
+                _ if random.per_mille(300) => self.append_singles(handle),
+                _ if random.per_mille(20) => drop(handle.snapshot()),
                 _ => drop(self.append(handle)),
             }
             os::sleep(random.duration(Duration::ZERO, plan.clients.pause));
@@ -372,6 +408,23 @@ impl Program {
         self.request(Some(last), || handle.propose(command(last, 0, 0)));
         if matches!(batch.try_take(), Some(Outcome::Refused(_))) && Process::current().is_alive() {
             self.context.lock().groups[0].history.refused.extend([first, second, third]);
+        }
+    }
+
+    /// Proposes single commands without waiting in between, so that they may share a batch.
+    fn append_singles(&self, handle: &Handle<Ledger>) {
+        let [first, second, third] = [(); 3].map(|()| self.context.next_number());
+        let tickets = [first, second].map(|number| (number, handle.propose(command(number, 0, third))));
+        self.request(Some(third), || handle.propose(command(third, 0, 0)));
+        for (number, mut ticket) in tickets {
+            match ticket.try_take() {
+                _ if !Process::current().is_alive() => {}
+                Some(Outcome::Applied(contents)) => {
+                    self.context.lock().groups[0].history.on_acknowledged(number, &contents.view)
+                }
+                Some(Outcome::Refused(_)) => self.context.lock().groups[0].history.refused.extend([number]),
+                Some(Outcome::Unknown(_)) | None => {}
+            }
         }
     }
 
@@ -485,7 +538,14 @@ impl World {
             }
             (Some(process), exit) if exit.is_some() || !process.is_alive() => {
                 let has_failed = failures > host.failures || host.has_failed_compaction;
-                if let Some(exit) = exit.filter(|_| !has_failed && (host.has_started || !host.was_exhausted))
+                // A state on disk returns an error if it lacks room or descriptors.
+                let is_excused = |exit: &str| {
+                    host.was_exhausted
+                        && (!host.has_started || exit.contains("the state machine cannot read"))
+                };
+                if let Some(exit) = exit
+                    && !has_failed
+                    && !is_excused(&exit)
                 {
                     let message = format!("m{}: {exit}", at + 1);
                     context.report(0, Err(BrokenGuarantee::new("servers stop only for a reason", message)));

@@ -119,6 +119,15 @@ impl<const VERSION: u32> Database<VERSION> {
         Ok(Self { contents, metadata, transaction: None, is_synced: false, path, log })
     }
 
+    /// Commits contents to which a bare node has applied commands by itself.
+    pub(super) fn store(&mut self, contents: &Contents, metadata: &[u8]) -> Result<(), DatabaseError> {
+        let mut positions = contents.positions.clone();
+        positions.retain(|number, _| !self.contents.positions.contains_key(number));
+        self.transaction = Some(Transaction { positions, ..Transaction::default() });
+        self.contents = contents.clone();
+        self.commit(0, metadata).map(drop)
+    }
+
     /// Returns a copy of the contents. It shows a broken rule if `call` has come before the commit.
     fn committed(&self, call: &str) -> Contents {
         let mut contents = self.contents.clone();

@@ -419,6 +419,11 @@ impl Nodes {
         node.inspect(|node| self.network.attach(id, node.handle())).unwrap()
     }
 
+    /// Gives a new node its storage.
+    pub(crate) fn add_storage(&mut self, id: NodeId, storage: MemStorage) {
+        self.disks.insert(id, Disk::new(storage));
+    }
+
     /// Removes a running node from the group, and returns it.
     pub(crate) fn take(&mut self, id: NodeId) -> Node<Journal> {
         self.running.remove(&id).unwrap().0

@@ -102,3 +102,35 @@ fn d16_node_works_on_while_it_makes_a_snapshot() {
         wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_made > 0);
     });
 }
+
+#[test]
+fn snapshot_on_demand_contains_all_that_was_applied_before_the_call() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.options.compact_after_bytes = usize::MAX);
+        nodes.apply(N2, "a");
+        let gate = nodes.journal(N2).snapshot_gate;
+        gate.close();
+        let first = nodes.handle(N2).snapshot();
+        gate.wait_until_it_blocks();
+        nodes.apply(N2, "b");
+        let second = nodes.handle(N2).snapshot();
+        gate.open();
+        assert_eq!([first, second].map(outcome), [2, 3].map(|index| Outcome::Applied(LogIndex(index))));
+        assert_eq!(outcome(nodes.handle(N2).snapshot()), Outcome::Applied(LogIndex(3)));
+        sleep(2 * TICK);
+        assert_eq!(nodes.status(N2).counters.snapshots_made, 2, "the last call found nothing new");
+    });
+}
+
+#[test]
+fn snapshot_on_demand_is_refused_if_it_fails() {
+    for method in [Method::Save, Method::Compact] {
+        simulate(|| {
+            let nodes = Nodes::start(1);
+            let full = || quorate::consensus::StorageError::Full(std::io::ErrorKind::StorageFull.into());
+            nodes.disk(N1).fail_in(method, full);
+            let refused = outcome(nodes.handle(N1).snapshot());
+            assert_eq!(refusal_reason(&refused), Some(RefusalReason::SnapshotFailed), "{method:?}");
+        });
+    }
+}

@@ -74,3 +74,13 @@ fn read_for_a_follower_is_retried_after_a_shortage() {
         assert_eq!(nodes.agree().len(), 4);
     });
 }
+
+#[test]
+fn panic_of_the_storage_is_blamed_on_it() {
+    for method in METHODS {
+        simulate_with_panics(|| {
+            let reason = fail_in(method, || panic!("it was told to")).status(N1).stopped.unwrap();
+            assert_eq!(reason.to_string(), "stopped: storage panicked: it was told to", "{method:?}");
+        });
+    }
+}

@@ -169,3 +169,73 @@ fn command_that_its_encoding_would_change_is_refused() {
 
     assert!(matches!(encode(&Some(Ambiguous::Long(1))), Err(EncodingError::NotPreserved(_))));
 }
+
+/// Has a lease of ten seconds from its last command on. It replies whether the lease is held.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+struct Lease<const VERSION: u32 = 1> {
+    now: Duration,
+    end: Duration,
+    epochs: Vec<u64>,
+}
+
+impl<const VERSION: u32> Replicated for Lease<VERSION> {
+    type Command = ();
+    type Reply = bool;
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, (): ()) -> bool {
+        self.end = self.now + 10 * SECOND;
+        true
+    }
+
+    fn query(&self, (): &()) -> Option<bool> {
+        Some(self.now < self.end)
+    }
+
+    fn advance_time(&mut self, passed: Duration) {
+        self.now += passed;
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        (self.now < self.end).then(|| self.end - self.now)
+    }
+
+    fn begin_epoch(&mut self, epoch: u64) {
+        self.epochs.push(epoch);
+    }
+}
+
+#[test]
+fn time_and_epoch_reach_the_state_of_every_node_also_through_a_snapshot() {
+    simulate(|| {
+        let mut nodes = Nodes::new(3);
+        nodes.options.epoch = 7;
+        let [one, two, three] = [N1, N2, N3].map(|id| launch::<Lease>(&nodes, id));
+        elect(&one);
+        sleep(3 * SECOND);
+        call(&three, &()).into_result().unwrap();
+        outcome(three.handle().snapshot()).into_result().unwrap();
+        drop(three);
+        let three = launch::<Lease>(&nodes, N3);
+        for (time, is_held) in [(9500, true), (700, false)] {
+            sleep(time * MILLISECOND);
+            let answer = outcome(three.handle().query_command((), Consistency::Linearizable));
+            assert_eq!(answer, Outcome::Applied(Some(is_held)));
+        }
+        let state = read(&three, Consistency::Linearizable);
+        assert_eq!(state, read(&two, Consistency::Linearizable));
+        assert_eq!(state.epochs, [7]);
+    });
+}
+
+#[test]
+fn state_with_versions_is_refused() {
+    simulate(|| {
+        let state = Typed::<Lease<2>>::default();
+        let transport = MemNetwork::new().transport(N1);
+        let logger = quorate::logging::discard();
+        let started =
+            Node::start(Config::new(N1, 1), Options::default(), state, MemStorage::new(), transport, logger);
+        assert!(started.unwrap_err().to_string().contains("VERSION 2"));
+    });
+}

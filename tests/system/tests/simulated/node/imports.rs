@@ -1,0 +1,70 @@
+//! A new cluster begins with an export of another one.
+
+use quorate::{
+    Consistency,
+    node::{Export, ImportError},
+};
+
+use super::*;
+
+const NEW: [NodeId; 3] = [NodeId(11), NodeId(12), NodeId(13)];
+
+/// Exports the state of node 3 without a quorum.
+fn export(nodes: &Nodes) -> Export {
+    let commit = nodes.status(N3).core.hard_state.commit;
+    outcome(nodes.handle(N3).export_at(Consistency::AtLeast(commit))).into_result().unwrap()
+}
+
+#[test]
+fn new_cluster_goes_on_after_a_lost_majority_and_ignores_its_return() {
+    simulate(|| {
+        let mut old = Nodes::start(3);
+        old.apply_everywhere("kept");
+        old.network.isolate(N3);
+        old.apply(N1, "lost");
+        drop([N1, N2, N3].map(|id| old.take(id)));
+        old.start_node(N3);
+
+        let mut new = Nodes::new(0);
+        new.options.epoch = 1;
+        new.network = old.network.clone();
+        for id in NEW {
+            let mut storage = MemStorage::new();
+            export(&old).import(&mut storage, &NEW, &new.options).unwrap();
+            new.add_storage(id, storage);
+        }
+        drop(old.take(N3));
+        new.start_all();
+        new.apply_everywhere("new");
+
+        // A new node has the address of node 3. The old majority returns, and reaches later terms.
+        old.network.attach(N3, new.handle(NEW[0]));
+        old.network.heal_all();
+        for _ in 0..5 {
+            old.start_node(N1);
+            old.start_node(N2);
+            old.apply_everywhere("old");
+            drop([N1, N2].map(|id| old.take(id)));
+        }
+        new.apply(NEW[0], "newer");
+        assert_eq!(new.agree(), ["kept", "new", "newer"]);
+        assert!(new.status(NEW[0]).counters.messages_rejected > 0);
+    });
+}
+
+#[test]
+fn import_needs_empty_storage_new_ids_and_a_greater_epoch() {
+    simulate(|| {
+        let old = Nodes::start_with(3, |nodes| nodes.options.epoch = 5);
+        old.apply_everywhere("a");
+        let mut storage = MemStorage::new();
+        let mut import = |voters: &[NodeId], epoch| {
+            export(&old).import(&mut storage, voters, &Options { epoch, ..Options::default() })
+        };
+        assert!(matches!(import(&NEW, 5), Err(ImportError::OldEpoch(5))));
+        assert!(matches!(import(&[NEW[0], N3], 6), Err(ImportError::OldId(N3))));
+        assert!(matches!(import(&[], 6), Err(ImportError::Empty)));
+        import(&NEW, 6).unwrap();
+        assert!(matches!(import(&NEW, 7), Err(ImportError::StorageNotEmpty)));
+    });
+}
