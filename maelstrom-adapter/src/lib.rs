@@ -79,9 +79,10 @@
 //! | `apply` has panicked; the request has no effect on any node | error 13 |
 //! | after `init`: the node's directory is in use, is damaged, or belongs to another cluster | error 13 |
 //!
-//! Maelstrom's clients wait for one second, or for ten times the latency of the network if that is longer. A node measures
-//! the latency. If it does not know the outcome of a request shortly before the client gives up, it answers with error 11
-//! or 13.
+//! A node answers as soon as it knows the outcome. With the default options, a command waits 800 ms for a
+//! leader, and then gets error 11. If the cluster makes no progress for four seconds, a read gets error 11,
+//! and a command in the log gets error 13. The client may have given up by then: those of `lin-kv` wait for
+//! one second, or ten times the latency if that is longer, and all others for five seconds.
 //!
 //! # Supported types
 //! Requests and states are [encoded](quorate_node::typed#which-types) with the names of their fields and variants. So you
@@ -94,10 +95,8 @@
 
 mod cluster;
 mod data_dir;
-mod latency;
 mod log_names;
 mod lossy_file_system;
-mod open_requests;
 mod options;
 mod relay;
 mod service;

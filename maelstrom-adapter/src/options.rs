@@ -49,9 +49,9 @@ pub struct NodeOptions {
     /// The minimum duration of a sync in milliseconds, to simulate a slow disk. For tests.
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "lose_unsynced")]
     pub sync_ms: u64,
-    /// How long clients wait for an answer, in milliseconds. Like Maelstrom's clients, the node uses ten times the latency of
-    /// the network if that is longer. It answers with an error shortly before this time is over.
-    #[arg(long, value_name = "MS", default_value_t = 1000)]
+    /// The longest time that any client waits, in milliseconds. A later answer is not sent, because Maelstrom
+    /// treats a message to a client that has gone as an error.
+    #[arg(long, value_name = "MS", default_value_t = 5000)]
     pub client_timeout_ms: u64,
     /// The seed of the election timeouts [default: a random one, which is logged]. It may be the same on all nodes.
     #[arg(long)]
@@ -82,12 +82,11 @@ impl LogLevel {
     }
 }
 
-/// The runtime gives up a request after so many election timeouts. The client has usually got an error by then: it waits
-/// for five round trips, and each of them is shorter than an election timeout.
+/// The runtime gives up a request after so many election timeouts.
 const REQUEST_TIMEOUT: u32 = 5;
 
-/// The minimum of that time. A command waits a fifth of it for a leader, which is 800 ms. The node refuses it with the
-/// next tick, before the client's time is up. So the client learns that the command certainly has no effect.
+/// The minimum of that time. A command waits a fifth of it for a leader, which is 800 ms. So even a client of
+/// `lin-kv`, which waits for only one second, learns that its command has no effect.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
 /// The maximum size of a command. A line between nodes contains it in base64, and must be shorter than
@@ -134,20 +133,8 @@ impl NodeOptions {
         self.election_timeout().saturating_mul(REQUEST_TIMEOUT).max(REQUEST_TIMEOUT_MIN)
     }
 
-    /// Returns how long the runtime lets a request wait for a leader.
-    pub(crate) fn leader_timeout(&self) -> Duration {
-        self.request_timeout() / 5
-    }
-
-    /// Returns how long a client waits for its answer, if a round trip between two nodes takes this time. If that is not
-    /// known yet, assumes the slowest network in which there can be a leader.
-    pub(crate) fn client_timeout(&self, round_trip: Option<Duration>) -> Duration {
-        let round_trip = round_trip.unwrap_or_else(|| self.election_timeout());
-        Duration::from_millis(self.client_timeout_ms).max(round_trip / 2 * 10)
-    }
-
     /// Returns the minimum election timeout.
-    pub(crate) fn election_timeout(&self) -> Duration {
+    fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms).saturating_mul(self.election_ticks)
     }
 
@@ -224,13 +211,9 @@ mod tests {
     fn defaults_leave_time_for_every_request_up_to_a_latency_of_250_ms() {
         let options = parse(&[]).unwrap();
         let Options { tick, request_timeout, .. } = options.runtime();
-        for (latency, of_maelstrom) in [(0, 1000), (100, 1000), (120, 1200), (250, 2500)] {
-            let round_trip = Duration::from_millis(2 * latency);
-            let timeout = options.client_timeout(Some(round_trip));
-            assert_eq!(timeout, Duration::from_millis(of_maelstrom));
-            assert!(request_timeout >= Some(timeout));
-            assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");
-        }
+        let round_trip = Duration::from_millis(2 * 250);
+        assert!(request_timeout >= Some(5 * round_trip), "the clients of lin-kv wait this long");
+        assert!(options.election_timeout() > round_trip + 3 * tick, "a busy machine adds to the latency");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! In a partition, a node may reach a majority but not the leader. For example, in Maelstrom's `majorities-ring` every
 //! node can reach a different majority. But there is always a node that can reach both, and it can forward their
-//! messages. So every node can serve its clients as long as a majority is connected in any way.
+//! messages. So a node can serve its clients if it reaches the leader directly or through one other node.
 //!
 //! Nodes are not told which links are cut, and a link may be cut in one direction only. A node notices it when its
 //! questions are not answered. From then on, it also sends its messages to other nodes, which forward them. To each
@@ -10,7 +10,8 @@
 //! other nodes, and adds through which node it has received the question. From then on, messages are only sent through
 //! that node. When the link works again, messages arrive directly. Both nodes notice it, and the relay paths end.
 //!
-//! - While all answers arrive, no message is sent on a relay path, and nothing is added to any message.
+//! - While answers keep arriving, no message is sent on a relay path, and nothing is added to any message.
+//!   A slow link looks like a cut one until its first answer arrives.
 //! - A message is forwarded only once, so it cannot go in circles. It may arrive more than once, which Raft allows.
 //! - If a node is down, the others try to reach it on relay paths for about two seconds, and after that only with every
 //!   tenth question.
@@ -32,8 +33,6 @@ pub(crate) struct Relay {
     peers: Vec<Peer>,
     /// How long an answer may take on a fast network.
     timeout: Duration,
-    /// How long an answer usually takes.
-    pub(crate) round_trip: Duration,
 }
 
 /// What is known about the links to and from another node.
@@ -67,13 +66,13 @@ impl Relay {
     /// Creates the state of the node `own` in a cluster of `count` nodes. On a fast network, an answer takes less
     /// than `timeout`, if it arrives at all.
     pub(crate) fn new(own: usize, count: usize, timeout: Duration) -> Self {
-        Self { own, peers: vec![Peer::default(); count], timeout, round_trip: Duration::ZERO }
+        Self { own, peers: vec![Peer::default(); count], timeout }
     }
 
     /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at once.
     pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Route {
-        // A slow link is not cut. Relayed copies would only add to the load that may have made it slow.
-        let (count, timeout) = (self.peers.len(), self.timeout.max(2 * self.round_trip));
+        let count = self.peers.len();
+        let timeout = self.timeout;
         let others = |node: &usize| *node != to && *node != self.own;
         let Some(peer) = self.peers.get_mut(to) else { return Route::default() };
         if is_question {

@@ -1,7 +1,8 @@
 //! A replicated node, from its first message to its last.
 
 use std::{
-    sync::Arc,
+    convert::Infallible,
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
@@ -21,7 +22,6 @@ use crate::{
     cluster::Cluster,
     data_dir::{self, DataDir},
     log_names::with_names,
-    open_requests::OpenRequests,
     options::NodeOptions,
     state_machine::{PanicSafe, unless_it_panics},
     transport::{Arrival, Links, PeerError, PeerTransport},
@@ -36,11 +36,6 @@ pub(crate) struct Service<S: Replicated> {
     state: S,
     options: NodeOptions,
     logger: Logger,
-    requests: Arc<OpenRequests>,
-    /// The number of requests so far, which is the id of the latest one.
-    request_count: u64,
-    /// Whether the node has warned that the network is too slow for its election timeout.
-    has_warned: bool,
     member: Option<Member<S>>,
 }
 
@@ -52,19 +47,14 @@ struct Member<S: Replicated> {
     handle: Handle<PanicSafe<S>>,
     /// Messages of other nodes that arrived together.
     arrived: Vec<Envelope>,
+    /// Each open request holds a clone, so the channel stays connected until all of them are answered.
+    open_guard: mpsc::Sender<Infallible>,
+    all_answered: mpsc::Receiver<Infallible>,
 }
 
 impl<S: Replicated> Service<S> {
     pub(crate) fn new(state: S, options: NodeOptions, logger: Logger) -> Self {
-        Self {
-            state,
-            options,
-            logger,
-            requests: Arc::default(),
-            request_count: 0,
-            has_warned: false,
-            member: None,
-        }
+        Self { state, options, logger, member: None }
     }
 
     /// Starts the node, with its log in the place that the options define.
@@ -100,8 +90,6 @@ impl<S: Replicated> Service<S> {
             logger,
         );
         let node = node.map_err(|error| crash(&error))?;
-        self.requests.set_timeout(self.options.client_timeout(links.round_trip()));
-        self.requests.start_timer().map_err(|error| crash(&error))?;
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
         if boot_count == 1 && is_first {
@@ -109,44 +97,31 @@ impl<S: Replicated> Service<S> {
             // little later.
             handle.campaign();
         }
-        self.member = Some(Member { links, outbox: outbox.clone(), node, handle, arrived: Vec::new() });
+        let (open_guard, all_answered) = mpsc::channel();
+        let outbox = outbox.clone();
+        self.member =
+            Some(Member { links, outbox, node, handle, arrived: Vec::new(), open_guard, all_answered });
         Ok(())
     }
 
     /// Sends a request to the cluster, and its answer to the client.
-    fn ask<A>(&mut self, request: &S::Command, client: ReturnAddress)
+    fn ask<A>(&self, request: &S::Command, client: ReturnAddress)
     where
         S: Replicated<Reply = Result<A>>,
         A: Serialize,
     {
-        let Some(Member { handle, .. }) = &self.member else { return };
+        let Some(Member { handle, open_guard, .. }) = &self.member else { return };
         let command = match quorate_node::typed::encode(request) {
             Ok(command) => command,
             Err(error) => return client.answer::<()>(&Err(crash(&error))),
         };
-        self.request_count += 1;
-        self.requests.insert(self.request_count, client);
-        let (handle, requests, leader_timeout) =
-            (handle.clone(), self.requests.clone(), self.options.leader_timeout());
-        let open = OpenRequest { id: self.request_count, command, handle, requests, leader_timeout };
+        let open = OpenRequest { client, command, handle: handle.clone(), _guard: open_guard.clone() };
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
         if unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false) {
             open.query();
         } else {
             open.propose();
-        }
-    }
-
-    /// A new leader steps down if its followers cannot answer within an election timeout.
-    fn warn_if_too_slow(&mut self, round_trip: Duration) {
-        let timeout = self.options.election_timeout();
-        if round_trip >= timeout && !std::mem::replace(&mut self.has_warned, true) {
-            warn!(
-                self.logger,
-                "a round trip between nodes takes {round_trip:?}, and the election timeout is {timeout:?}; \
-                if this lasts, no leader can stay in office -> start all nodes with a higher --tick-ms"
-            );
         }
     }
 }
@@ -192,6 +167,7 @@ where
                 "src" => message.sender());
             return;
         };
+        let client = client.with_timeout(Duration::from_millis(self.options.client_timeout_ms));
         match message.parse() {
             Ok(request) => self.ask(&request, client),
             // The clients of some workloads send it to every node, even if the node does not use it.
@@ -204,22 +180,20 @@ where
     /// Returns why the node has stopped, if it has.
     fn end_batch(&mut self) -> Result {
         let Some(member) = &mut self.member else { return Ok(()) };
-        member.arrived.drain(..).for_each(|envelope| member.handle.deliver(envelope));
-        let (round_trip, stop_reason) = (member.links.round_trip(), member.handle.stop_reason());
-        self.requests.set_timeout(self.options.client_timeout(round_trip));
-        self.warn_if_too_slow(round_trip.unwrap_or_default());
-        stop_reason.map_or(Ok(()), |reason| Err(crash(&reason)))
+        for envelope in member.arrived.drain(..) {
+            member.handle.deliver(envelope);
+        }
+        member.handle.stop_reason().map_or(Ok(()), |reason| Err(crash(&reason)))
     }
 
     /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
     fn end(&mut self) {
-        // If a request is still open after this, it is answered with an error when the node stops.
-        self.requests.wait_until_empty(LAST_ANSWERS);
-        if let Some(member) = self.member.take() {
-            info!(self.logger, "stdin has ended -> stop");
-            if let Err(reason) = member.node.stop() {
-                warn!(self.logger, "the node had {reason}");
-            }
+        let Some(member) = self.member.take() else { return };
+        drop(member.open_guard);
+        let _ = member.all_answered.recv_timeout(LAST_ANSWERS);
+        info!(self.logger, "stdin has ended -> stop");
+        if let Err(reason) = member.node.stop() {
+            warn!(self.logger, "the node had {reason}");
         }
     }
 
@@ -230,23 +204,18 @@ where
 
 /// A request on its way through the main loop.
 struct OpenRequest<S: Replicated> {
-    id: u64,
+    client: ReturnAddress,
     command: Bytes,
     handle: Handle<PanicSafe<S>>,
-    requests: Arc<OpenRequests>,
-    leader_timeout: Duration,
+    _guard: mpsc::Sender<Infallible>,
 }
 
 impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
     /// Answers it from the node's state, after a majority has confirmed that this is current.
     fn query(self) {
-        let begin = Instant::now();
         self.handle.query(self.command.clone()).on_done(move |outcome| {
-            if self.tries_again(&outcome, begin) {
-                return self.query();
-            }
             match result(outcome).transpose() {
-                Some(reply) => self.requests.answer(self.id, &reply.flatten()),
+                Some(reply) => self.answer(&reply.flatten()),
                 // With the current state, the request is not read-only.
                 None => self.propose(),
             }
@@ -255,24 +224,13 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
 
     /// Lets all nodes execute it.
     fn propose(self) {
-        if !self.requests.begin_proposal(self.id) {
-            return;
-        }
-        let begin = Instant::now();
-        self.handle.propose(self.command.clone()).on_done(move |outcome| {
-            if self.tries_again(&outcome, begin) {
-                return self.propose();
-            }
-            self.requests.answer(self.id, &result(outcome).flatten());
-        });
+        let ticket = self.handle.propose(self.command.clone());
+        ticket.on_done(move |outcome| self.answer(&result(outcome).flatten()));
     }
 
-    /// Returns whether to repeat a request that began at `begin`. It must have been refused after waiting for a leader, and
-    /// its client must have enough time left for another such wait.
-    fn tries_again<T>(&self, outcome: &Outcome<T>, begin: Instant) -> bool {
-        matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader)
-            && begin.elapsed() > self.leader_timeout / 2
-            && self.requests.time_left(self.id) > self.leader_timeout
+    /// Takes the whole request, so that a callback holds the guard until the answer is sent.
+    fn answer(self, answer: &Result<A>) {
+        self.client.answer(answer);
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! The field `raft` contains the whole message, in the library's wire format and base64. The fields before it are for
 //! the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply, because Raft repeats
-//! its messages if necessary. The field `times`, which is left out above, measures the [`latency`](crate::latency).
+//! its messages if necessary.
 //!
 //! If a message is sent around a cut link, it has further fields, which are explained in [`relay`](crate::relay).
 //! `for` is the node to which the receiver has to forward it, `from` is the original sender, and `heard_through` lists
@@ -35,7 +35,6 @@ use slog::{Logger, warn};
 
 use crate::{
     cluster::Cluster,
-    latency::{Latency, Timestamps},
     relay::{Relay, Route},
 };
 
@@ -53,7 +52,6 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
 pub(crate) struct Links {
     cluster: Cluster,
     relay: Mutex<Relay>,
-    latency: Mutex<Latency>,
     /// When the latest snapshot for each node counts as lost.
     snapshot_deadlines: Mutex<BTreeMap<NodeId, Instant>>,
     begin: Instant,
@@ -63,27 +61,13 @@ impl Links {
     /// Creates the links of this node of `cluster`. The others answer a question within `timeout`.
     pub(crate) fn new(cluster: Cluster, timeout: Duration) -> Arc<Self> {
         let relay = Relay::new(cluster.own_position(), cluster.names().len(), timeout);
-        let latency = Mutex::new(Latency::new(cluster.names().len()));
         let snapshot_deadlines = Mutex::default();
-        Arc::new(Self {
-            cluster,
-            relay: Mutex::new(relay),
-            latency,
-            snapshot_deadlines,
-            begin: Instant::now(),
-        })
+        Arc::new(Self { cluster, relay: Mutex::new(relay), snapshot_deadlines, begin: Instant::now() })
     }
 
     /// Returns the members of the cluster.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
-    }
-
-    /// Returns how long a message to another node and its answer usually take, or `None` while the first answer is on its way.
-    /// This is zero if no other node was heard.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
-        let is_measuring = self.latency.lock().is_measuring();
-        (!is_measuring).then(|| self.relay.lock().round_trip)
     }
 
     /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each snapshot.
@@ -104,10 +88,8 @@ impl Links {
             from: Option<String>,
             r#for: Option<String>,
             heard_through: Option<Vec<Cow<'a, str>>>,
-            times: Option<Timestamps>,
         }
-        let Body { raft: text, from: origin, r#for: target, heard_through, times } =
-            serde_json::from_str(body)?;
+        let Body { raft: text, from: origin, r#for: target, heard_through } = serde_json::from_str(body)?;
         let envelope = wire::decode(Bytes::from(STANDARD.decode(&*text)?))?;
         if origin.is_some() && target.is_some() {
             return Err(PeerError::PassedOnTwice);
@@ -132,11 +114,6 @@ impl Links {
         if let Some(from) = position(from) {
             let relayed_by = origin.as_ref().and_then(|_| position(sender));
             self.relay.lock().on_receive(from, relayed_by, heard_through, self.begin.elapsed());
-            if let Some(times) = times {
-                let mut latency = self.latency.lock();
-                latency.on_receive(from, times, self.begin.elapsed());
-                self.relay.lock().round_trip = latency.round_trip();
-            }
         }
         Ok(Arrival::ForThisNode(envelope))
     }
@@ -154,9 +131,8 @@ impl Links {
         let name = |node: usize| names.get(node).map(|name| Cow::Borrowed(name.as_str()));
         let heard_through: Option<Vec<_>> =
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());
-        let times = Some(self.latency.lock().on_send(to, self.begin.elapsed()));
         let Some(to) = names.get(to) else { return };
-        let straight = Hop { heard_through: heard_through.clone(), times, ..Hop::default() };
+        let straight = Hop { heard_through: heard_through.clone(), ..Hop::default() };
         append_line(out, (own_name, to), envelope, text, straight);
         for node in through.into_iter().filter_map(name) {
             let detour = Hop { target: Some(to), heard_through: heard_through.clone(), ..Hop::default() };
@@ -232,8 +208,6 @@ struct Hop<'a> {
     target: Option<&'a str>,
     from: Option<&'a str>,
     heard_through: Option<Vec<Cow<'a, str>>>,
-    /// Only for a message that is sent directly.
-    times: Option<Timestamps>,
 }
 
 fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope, text: &str, leg: Hop<'_>) {
@@ -310,9 +284,6 @@ impl Serialize for Body<'_> {
             body.serialize_entry("heard_through", nodes)?;
         }
         body.serialize_entry(RAFT, self.text)?;
-        if let Some(times) = &self.leg.times {
-            body.serialize_entry("times", times)?;
-        }
         body.end()
     }
 }

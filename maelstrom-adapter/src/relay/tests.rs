@@ -109,13 +109,18 @@ fn while_all_links_work_messages_go_straight_and_nothing_is_added() {
 }
 
 #[test]
-fn a_slow_link_is_not_taken_for_a_cut_one() {
+fn slow_link_is_not_taken_for_a_cut_one_once_answers_arrive() {
     let mut relay = Relay::new(0, 5, TIMEOUT);
-    relay.round_trip = 2 * TIMEOUT;
-    for quarters in 0..4 {
-        assert_eq!(relay.on_send(1, true, quarters * TIMEOUT), Route::default());
+    let round_trip = 2 * TIMEOUT;
+    assert_eq!(relay.on_send(1, true, Duration::ZERO), Route::default());
+    assert_eq!(relay.on_send(1, true, TIMEOUT).through, [2, 3, 4]);
+    for round in 0..20 {
+        let now = round_trip + round * PAUSE;
+        relay.on_receive(1, None, None, now);
+        // Relayed copies of earlier answers must not keep the relay path in use.
+        relay.on_receive(1, Some(2), None, now);
+        assert_eq!(relay.on_send(1, true, now), Route::default());
     }
-    assert_eq!(relay.on_send(1, true, 4 * TIMEOUT).through, [2, 3, 4]);
 }
 
 #[test]

@@ -39,23 +39,8 @@ fn a_message_arrives_as_it_was_sent() {
     let line = line_of(&heartbeat(1, 2));
     let beginning = r#"{"src":"a","dest":"b\"","body":{"type":"heartbeat","term":3,"committed":7,"raft":""#;
     assert!(line.starts_with(beginning), "{line}");
-    assert!(line.contains(r#"","times":{"sent":"#) && line.ends_with("\"echo\":null}}}\n"), "{line}");
+    assert!(line.ends_with("\"}}\n"), "{line}");
     assert_eq!(receive(&line, "b\"", "a"), Ok(Arrival::ForThisNode(heartbeat(1, 2))));
-}
-
-#[test]
-fn a_message_and_its_answer_measure_the_round_trip() {
-    let [a, c] = ["a", "c"].map(links);
-    let delay = Duration::from_millis(10);
-    for (sender, receiver, envelope) in [(&a, &c, heartbeat(1, 3)), (&c, &a, heartbeat(3, 1))] {
-        let logger = Logger::root(slog::Discard, slog::o!());
-        let mut transport = PeerTransport::new(sender.clone(), Outbox::default(), logger);
-        transport.append(&envelope);
-        std::thread::sleep(delay);
-        let line: serde_json::Value = serde_json::from_slice(&transport.lines).unwrap();
-        receiver.receive(sender.cluster().own_name(), &line["body"].to_string()).unwrap();
-    }
-    assert!(a.round_trip() > Some(delay), "{:?}", a.round_trip());
 }
 
 #[test]

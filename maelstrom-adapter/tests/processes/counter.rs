@@ -1,13 +1,18 @@
 //! Tests what every replicated node does, with a state of the test in this process.
 
-use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _, pipe};
+use std::io::{BufRead as _, BufReader, PipeWriter, Write as _, pipe};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use clap::Parser;
+use crossbeam_channel::Receiver;
 use maelstrom::{Error, ErrorCode};
 use maelstrom_adapter::{NodeOptions, Replicated};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+/// If an answer takes longer than this, it will never arrive.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
@@ -20,6 +25,8 @@ enum Request {
         divisor: i64,
     },
     Read {},
+    /// Takes longer than the clients of `lin-kv` wait. Those of all other workloads still wait.
+    Sleep {},
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -39,6 +46,7 @@ impl Replicated for Counter {
             Request::Add { delta } => self.value += delta,
             Request::DivideBy { divisor } => self.value /= divisor,
             Request::Read {} => panic!("`query` answers it"),
+            Request::Sleep {} => thread::sleep(Duration::from_millis(1200)),
         }
         Ok(json!({}))
     }
@@ -57,41 +65,81 @@ struct CommandLine {
 
 struct Node {
     input: PipeWriter,
-    output: BufReader<PipeReader>,
+    output: Receiver<Value>,
     thread: JoinHandle<maelstrom::Result>,
 }
 
 impl Node {
-    fn start() -> Self {
-        let ((input_end, input), (output, output_end)) = (pipe().unwrap(), pipe().unwrap());
-        let options = CommandLine::parse_from(["counter", "--client-timeout-ms", "30000"]).options;
+    fn start(flags: &[&str]) -> Self {
+        let (input_end, input) = pipe().unwrap();
+        let (lines, output_end) = pipe().unwrap();
+        let options = CommandLine::parse_from(["counter"].iter().chain(flags)).options;
         let thread =
             thread::spawn(|| maelstrom_adapter::run_on(Counter::default(), options, input_end, output_end));
-        Self { input, output: BufReader::new(output), thread }
+        let (sender, output) = crossbeam_channel::unbounded();
+        thread::spawn(move || {
+            for line in BufReader::new(lines).lines() {
+                let _ = sender.send(serde_json::from_str(&line.unwrap()).unwrap());
+            }
+        });
+        Self { input, output, thread }
+    }
+
+    /// Makes this the node `n1` of a cluster with these members.
+    fn init(&mut self, names: &[&str]) {
+        let init = json!({ "type": "init", "node_id": "n1", "node_ids": names });
+        assert_eq!(self.call(&init), json!({ "type": "init_ok" }));
+    }
+
+    fn send(&mut self, message: &Value) {
+        writeln!(self.input, "{message}").unwrap();
+    }
+
+    fn ask(&mut self, id: u64, body: &Value) {
+        let mut body = body.clone();
+        body["msg_id"] = json!(id);
+        self.send(&json!({ "src": "c1", "dest": "n1", "body": body }));
+    }
+
+    /// Returns the next message for `receiver`, and drops the messages for others.
+    fn message_for(&self, receiver: &str) -> Value {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let message = self.output.recv_deadline(deadline).unwrap();
+            if message["dest"] == receiver {
+                return message;
+            }
+        }
+    }
+
+    fn answer(&self) -> Value {
+        self.message_for("c1")["body"].take()
     }
 
     /// Returns the body of the answer, without `in_reply_to`. Repeats the request while there is no leader.
     fn call(&mut self, body: &Value) -> Value {
-        let mut body = body.clone();
-        body["msg_id"] = json!(1);
         loop {
-            writeln!(self.input, "{}", json!({ "src": "c1", "dest": "n1", "body": body })).unwrap();
-            let mut line = String::new();
-            self.output.read_line(&mut line).unwrap();
-            let mut answer: Value = serde_json::from_str(&line).unwrap();
-            answer["body"].as_object_mut().unwrap().remove("in_reply_to");
-            if answer["body"]["code"] != 11 {
-                return answer["body"].take();
+            self.ask(1, body);
+            let mut answer = self.answer();
+            answer.as_object_mut().unwrap().remove("in_reply_to");
+            if answer["code"] != 11 {
+                return answer;
             }
         }
+    }
+
+    /// Ends the input, and returns the messages that the test has not read.
+    fn end(self) -> Vec<Value> {
+        drop(self.input);
+        self.thread.join().unwrap().unwrap();
+        self.output.iter().collect()
     }
 }
 
 #[test]
 fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
-    let mut node = Node::start();
-    let init = json!({ "type": "init", "node_id": "n1", "node_ids": ["n1"] });
-    assert_eq!(node.call(&init), json!({ "type": "init_ok" }));
+    let mut node = Node::start(&["--client-timeout-ms", "30000"]);
+    node.init(&["n1"]);
     assert_eq!(node.call(&json!({ "type": "add", "delta": 7 })), json!({ "type": "add_ok" }));
     assert_eq!(node.call(&json!({ "type": "divide_by", "divisor": 0 }))["code"], 13);
     assert_eq!(node.call(&json!({ "type": "divide_by", "divisor": 2 })), json!({ "type": "divide_by_ok" }));
@@ -101,8 +149,57 @@ fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
     assert_eq!(node.call(&json!({ "type": "topology", "topology": {} })), json!({ "type": "topology_ok" }));
     let read = json!({ "type": "read_ok", "value": 3, "changes": 3 });
     assert_eq!(node.call(&json!({ "type": "read" })), read);
-    drop(node.input);
-    node.thread.join().unwrap().unwrap();
+    node.end();
+}
+
+#[test]
+fn slow_command_on_a_single_node_succeeds() {
+    let mut node = Node::start(&[]);
+    node.init(&["n1"]);
+    assert_eq!(node.call(&json!({ "type": "sleep" })), json!({ "type": "sleep_ok" }));
+    node.end();
+}
+
+#[test]
+fn answer_behind_a_slow_command_is_not_discarded() {
+    let mut node = Node::start(&[]);
+    node.init(&["n1"]);
+    node.call(&json!({ "type": "add", "delta": 1 }));
+    node.ask(2, &json!({ "type": "sleep" }));
+    node.ask(3, &json!({ "type": "add", "delta": 1 }));
+    assert_eq!(node.answer()["in_reply_to"], 2);
+    assert_eq!(node.answer(), json!({ "type": "add_ok", "in_reply_to": 3 }));
+    node.end();
+}
+
+#[test]
+fn answer_is_not_sent_after_the_client_timeout() {
+    let mut node = Node::start(&["--client-timeout-ms", "0"]);
+    node.init(&["n1"]);
+    node.ask(2, &json!({ "type": "add", "delta": 1 }));
+    assert_eq!(node.end(), Vec::<Value>::new());
+}
+
+#[test]
+fn node_that_is_cut_off_after_one_message_waits_for_a_leader_only_once() {
+    let names = ["n1", "n2", "n3"];
+    let mut peer = Node::start(&[]);
+    let init = json!({ "type": "init", "msg_id": 1, "node_id": "n2", "node_ids": names });
+    peer.send(&json!({ "src": "c1", "dest": "n2", "body": init }));
+    let mut node = Node::start(&[]);
+    node.init(&names);
+    node.send(&peer.message_for("n1"));
+    peer.end();
+
+    // The read is the clock of this test: the node refuses it after five times the wait for a leader.
+    node.ask(2, &json!({ "type": "read" }));
+    for id in [3, 4] {
+        node.ask(id, &json!({ "type": "add", "delta": 1 }));
+        let answer = node.answer();
+        assert_eq!(answer["in_reply_to"], id, "{answer}");
+        assert_eq!(answer["code"], 11, "{answer}");
+    }
+    node.end();
 }
 
 #[test]
