@@ -8,7 +8,7 @@
 //! A poll changes nothing, so it needs no place in that order and is answered by `query`. This saves most of the
 //! messages between nodes, because clients read more often than they write.
 //!
-//! `cargo workbench test -w kafka --rate 100 --time-limit 30 --nemesis partition,kill`
+//! `cargo workbench test -w kafka --rate 100 --time-limit 30 --nemesis partition`
 
 use std::collections::HashMap;
 

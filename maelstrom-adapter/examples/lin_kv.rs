@@ -9,7 +9,7 @@
 //! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks a majority
 //! whether its state is current.
 //!
-//! `cargo workbench test -w lin-kv --rate 100 --time-limit 30 --nemesis partition,kill`
+//! `cargo workbench test -w lin-kv --concurrency 2n --rate 100 --time-limit 30 --nemesis partition`
 
 use std::collections::HashMap;
 

@@ -9,7 +9,8 @@
 //!
 //! ```sh
 //! cargo build -p maelstrom-adapter --example raw_node
-//! cargo workbench test -w lin-kv --bin target/debug/examples/raw_node --rate 100 --nemesis partition,pause
+//! cargo workbench test -w lin-kv --bin target/debug/examples/raw_node --concurrency 2n --rate 100 \
+//!     --nemesis partition
 //! ```
 
 use std::{

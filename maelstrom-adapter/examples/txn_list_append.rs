@@ -9,7 +9,7 @@
 //! Transactions that only read need no place in that order. They are answered by `query`, after a majority has confirmed
 //! that this node's state is current.
 //!
-//! `cargo workbench test -w txn-list-append --rate 100 --time-limit 30 --nemesis partition,kill`
+//! `cargo workbench test -w txn-list-append --rate 100 --time-limit 30 --nemesis partition`
 
 use std::collections::HashMap;
 

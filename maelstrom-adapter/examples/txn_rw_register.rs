@@ -7,7 +7,7 @@
 //! The price is that a node without a majority cannot answer. The example `txn_rw_register_available` always answers,
 //! and guarantees less: a transaction may see old values. The right choice depends on what a wrong answer costs.
 //!
-//! `cargo workbench test -w txn-rw-register --rate 100 --time-limit 30 --nemesis partition,kill`
+//! `cargo workbench test -w txn-rw-register --rate 100 --time-limit 30 --nemesis partition`
 
 use std::collections::HashMap;
 

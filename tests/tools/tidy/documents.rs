@@ -177,6 +177,36 @@ fn the_readme_of_maelstrom_nodes_shows_the_first_example_as_it_is() {
     );
 }
 
+/// Returns whether Maelstrom accepts the faults and the number of clients. The workbench accepts more.
+fn is_valid_for_maelstrom(flags: &str) -> bool {
+    let value = |flag: &str| flags.split_whitespace().skip_while(|word| *word != flag).nth(1);
+    let has_known_faults = matches!(value("--nemesis"), None | Some("partition"));
+    let is_lin_kv = matches!(value("-w"), None | Some("lin-kv"));
+    has_known_faults && (!is_lin_kv || matches!(value("--concurrency"), Some("2n" | "4n")))
+}
+
+#[test]
+fn documented_commands_have_flags_that_maelstrom_accepts() {
+    let mut commands = Vec::new();
+    for file in sources().iter().filter(|file| file.path.starts_with("maelstrom-adapter/examples/")) {
+        let header: String = file.lines.iter().map_while(|line| line.strip_prefix("//!")).collect();
+        let command = header.split('`').find(|code| code.contains("workbench test "));
+        let command = command.unwrap_or_else(|| panic!("{} shows no command", file.path));
+        commands.push(format!("{}: {command}", file.path));
+    }
+    // The README of the workbench explains the faults that only the workbench has.
+    for page in documents().iter().filter(|page| !page.starts_with("maelstrom-adapter/workbench")) {
+        for line in read(page).replace("\\\n", "").lines() {
+            if line.contains("maelstrom test -") || line.contains("workbench test -") {
+                commands.push(format!("{}: {line}", page.display()));
+            }
+        }
+    }
+    assert!(commands.len() > 15, "the commands are not where they are looked for");
+    commands.retain(|command| !is_valid_for_maelstrom(command));
+    expect_none(&commands, "use no nemesis but `partition`, and `--concurrency 2n` or `4n` for lin-kv");
+}
+
 #[test]
 fn every_kind_of_condition_is_in_the_guide() {
     let (table, guide) = (read("raft/env/src/health/kind.rs"), read("docs/guide/conditions.md"));
