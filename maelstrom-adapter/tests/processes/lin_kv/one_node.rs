@@ -183,7 +183,10 @@ fn without_a_majority_nothing_is_accepted_and_the_error_says_why() {
     let write = node.ask(&json!({"type": "write", "key": 1, "value": 1}));
     let read = node.ask(&json!({"type": "read", "key": 1}));
     let mut answered = Vec::new();
+    let deadline = Instant::now() + PATIENCE;
     while answered.len() < 2 {
+        // Vote requests keep arriving even if the answers never do.
+        assert!(Instant::now() < deadline, "only {answered:?} were refused in {PATIENCE:?}");
         let line = node.line();
         let id = line["body"]["in_reply_to"].as_i64();
         if line["dest"] == "c1" && line["body"]["type"] == "error" {
