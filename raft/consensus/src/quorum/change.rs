@@ -24,7 +24,8 @@ pub struct ConfChange {
     /// The membership to which the change applies. Leave this `None` in a proposal: the leader fills it in.
     ///
     /// The initial members are in no entry of the log. So this is how a node that has joined with empty storage learns
-    /// who the members are. A change that a leader of raft-rs has appended does not have it.
+    /// who the members are. A change that a leader of raft-rs has appended does not have it, and neither
+    /// does the automatic end of a joint configuration.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::base"))]
     pub base: Option<Box<Membership>>,
     /// How nodes of raft-rs see a change of a single step. Other changes are always a `ConfChangeV2`.

@@ -59,19 +59,15 @@ impl Raft {
     ) -> Result<EntryId, ConfChangeError> {
         self.check_conf_change()?;
         self.membership.after(change)?;
-        let id = self.append_change(context, change.clone());
+        // Nodes that join with empty storage learn the members from the base.
+        let data = ConfChange { base: Some(Box::new(self.membership.clone())), ..change.clone() }.to_data();
+        let id = self.append_own(Proposal { kind: EntryKind::ConfChange, context, data });
         // Two changes that are not applied could be decided by majorities that have no node in common.
         debug_assert!(
             self.is_changing_membership(),
             "the change at {id} does not keep others from being proposed"
         );
         Ok(id)
-    }
-
-    /// Appends a change together with the membership to which it applies, for nodes that join with empty storage.
-    fn append_change(&mut self, context: Context, change: ConfChange) -> EntryId {
-        let change = ConfChange { base: Some(Box::new(self.membership.clone())), ..change };
-        self.append_own(Proposal { kind: EntryKind::ConfChange, context, data: change.to_data() })
     }
 
     /// Handles a change that a follower of another library has forwarded. Followers of this library refuse changes
@@ -211,7 +207,9 @@ impl Raft {
             && self.log.committed() >= leader.first_of_term;
         if is_due {
             debug!(self.logger, "the joint configuration is in force -> leave it");
-            self.append_change(Context::NONE, ConfChange::leave_joint());
+            // Without a base, raft-rs sees no data in this entry, so its programs expect no context.
+            let data = ConfChange::leave_joint().to_data();
+            self.append_own(Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data });
         }
         is_due
     }
