@@ -100,9 +100,10 @@ impl Raft {
         let committed = self.log.committed();
         let voters = leader.progress.iter().filter(|(node, _)| self.membership.voters.contains(*node));
         // The entries that are on their way arrive before this message.
-        if let Some((to, _)) =
-            voters.max_by_key(|(_, progress)| (progress.matched >= committed, progress.next))
-        {
+        let best = voters.max_by_key(|(_, progress)| (progress.matched >= committed, progress.next));
+        let Some((to, progress)) = best else { return };
+        // A single voter wins at once, and raft-rs panics if it has not written all of its entries by then.
+        if progress.matched == self.log.last_index() || !self.membership.voters.is_quorum(|id| id == to) {
             self.send(to, Message::TimeoutNow);
         }
     }
