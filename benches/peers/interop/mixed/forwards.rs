@@ -1,6 +1,6 @@
 //! Proposals that followers of either kind forward to leaders of either kind.
 
-use interop::{Cluster, Kind};
+use interop::{Cluster, Kind, Program};
 
 use super::{each_leader, one_of};
 
@@ -8,7 +8,7 @@ use super::{each_leader, one_of};
 #[test]
 fn proposal_at_any_node() {
     for (mixture, leader) in each_leader(3) {
-        let mut cluster = Cluster::of(&mixture);
+        let mut cluster = Cluster::with_program(&mixture, Program::ANY_CONTEXT);
         cluster.elect(leader);
         for id in cluster.ids() {
             cluster.propose(id, &format!("from n{id}"));
@@ -25,7 +25,7 @@ fn proposal_at_any_node() {
 /// A follower of ours recognizes its own proposal in the log of a leader of raft-rs.
 #[test]
 fn forward_is_recognized_in_their_log() {
-    let mut cluster = Cluster::of("oto");
+    let mut cluster = Cluster::with_program("oto", Program::ANY_CONTEXT);
     cluster.elect(2);
     cluster.on(1, |node| ["a", "b", ""].iter().for_each(|text| assert!(node.propose(text))));
     cluster.settle();
@@ -38,7 +38,7 @@ fn forward_is_recognized_in_their_log() {
 #[test]
 fn doubled_forward_is_appended_once_by_ours() {
     for (mixture, times) in [("oot", 1), ("too", 2)] {
-        let mut cluster = Cluster::of(mixture);
+        let mut cluster = Cluster::with_program(mixture, Program::ANY_CONTEXT);
         cluster.elect(1);
         cluster.on(2, |node| node.propose("a"));
         let packet = cluster.network.in_flight.front().cloned().unwrap();
@@ -54,7 +54,7 @@ fn doubled_forward_is_appended_once_by_ours() {
 #[test]
 fn late_forward_is_dropped() {
     for mixture in ["oto", "tot", "oot", "tto"] {
-        let mut cluster = Cluster::of(mixture);
+        let mut cluster = Cluster::with_program(mixture, Program::ANY_CONTEXT);
         cluster.elect(1);
         let proposer = one_of(&cluster, Kind::Ours);
         let first = if proposer == 1 { 2 } else { 1 };

@@ -8,12 +8,15 @@
     reason = "a test should fail at once if an assumption is wrong"
 )]
 
+mod contexts;
 mod elections;
 mod forwards;
 mod membership;
+mod migration;
 mod reads;
 mod replication;
 mod schedules;
+mod snapshot_requests;
 mod snapshots;
 mod transfers;
 
@@ -34,6 +37,14 @@ fn each_pair() -> impl Iterator<Item = (Cluster, u64, u64)> {
         let other = cluster.ids().find(|id| cluster.kind(*id) != cluster.kind(1)).unwrap();
         (cluster, 1, other)
     })
+}
+
+/// Transfers leadership to `to`.
+fn hand_over(cluster: &mut Cluster, to: u64) {
+    let leader = cluster.leader().unwrap();
+    cluster.on(leader, |node| node.transfer(to));
+    cluster.pass(2);
+    assert_eq!(cluster.leader(), Some(to));
 }
 
 /// Returns a node of this kind.

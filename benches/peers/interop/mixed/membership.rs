@@ -1,10 +1,7 @@
 //! Changes of membership: nodes of either kind can propose them, and both kinds apply them in the same way.
 
-use interop::{Cluster, Kind, Members};
-use quorate::{
-    NodeId,
-    consensus::{ChangeStep, ConfChange, Transition},
-};
+use interop::{Cluster, Kind, Members, Program, Settings};
+use quorate_consensus::{ChangeStep, ConfChange, NodeId, Transition};
 
 use ChangeStep::{AddLearner, AddVoter, Remove};
 
@@ -13,10 +10,10 @@ fn id(node: u64) -> NodeId {
 }
 
 /// Returns clusters with leaders of either kind and followers of both. n4 and n5 are not members yet.
-fn each_cluster() -> impl Iterator<Item = Cluster> {
+fn each_cluster(program: Program) -> impl Iterator<Item = Cluster> {
     let mixtures = ["ototo", "ottot", "oooto", "ootot", "totot", "toooo", "totto", "tttot"];
-    mixtures.into_iter().map(|mixture| {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+    mixtures.into_iter().map(move |mixture| {
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], program);
         cluster.elect(1);
         cluster.propose(1, "a");
         cluster
@@ -34,7 +31,7 @@ fn assert_members(cluster: &Cluster, among: &[u64], voters: &[u64], learners: &[
 /// One step at a time: a learner is added and promoted, another voter is demoted, and one is removed.
 #[test]
 fn simple_changes() {
-    for mut cluster in each_cluster() {
+    for mut cluster in each_cluster(Program::V1).chain(each_cluster(Program::V2)) {
         cluster.change(1, &ConfChange::single(AddLearner(id(4))));
         cluster.pass(3);
         assert_members(&cluster, &[1, 2, 3, 4], &[1, 2, 3], &[4]);
@@ -58,7 +55,7 @@ fn simple_changes() {
 fn joint_changes_left_by_the_leader() {
     let steps = [AddVoter(id(4)), AddVoter(id(5)), Remove(id(2)), AddLearner(id(3))];
     for transition in [Transition::Auto, Transition::Implicit] {
-        for mut cluster in each_cluster() {
+        for mut cluster in each_cluster(Program::V2) {
             cluster.change(1, &ConfChange::of(steps, transition));
             cluster.pass(5);
             assert_members(&cluster, &[1, 3, 4, 5], &[1, 4, 5], &[3]);
@@ -71,7 +68,7 @@ fn joint_changes_left_by_the_leader() {
 /// On request, this also happens with a single step. An explicit joint configuration only ends on request.
 #[test]
 fn joint_changes_left_on_request() {
-    for mut cluster in each_cluster() {
+    for mut cluster in each_cluster(Program::V2) {
         cluster.change(1, &ConfChange::of([AddVoter(id(4)), AddLearner(id(2))], Transition::Explicit));
         cluster.pass(20);
         let joint = cluster.view(1).members;
@@ -88,7 +85,7 @@ fn joint_changes_left_on_request() {
 #[test]
 fn joint_left_by_a_leader_of_the_other_kind() {
     for mixture in ["otto", "toot"] {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
         // The leader must not leave the joint configuration before it crashes. So n4 is isolated, and messages are only
         // delivered until n2 knows the configuration.
@@ -118,7 +115,7 @@ fn joint_left_by_a_leader_of_the_other_kind() {
 /// The application data of a change arrives at nodes of both kinds, no matter which one proposes it.
 #[test]
 fn change_carries_its_context() {
-    for mut cluster in each_cluster() {
+    for mut cluster in each_cluster(Program::V1).chain(each_cluster(Program::V2)) {
         let context = "10.0.0.4:7000".into();
         cluster.change(1, &ConfChange { context, ..ConfChange::single(AddLearner(id(4))) });
         cluster.change(1, &ConfChange { context: "x".into(), ..ConfChange::single(Remove(id(4))) });
@@ -130,10 +127,10 @@ fn change_carries_its_context() {
     }
 }
 
-/// A follower of raft-rs forwards a change, in either form, and a leader of ours accepts it.
+/// A follower of raft-rs forwards a simple and a joint change, and a leader of ours accepts it.
 #[test]
 fn change_forwarded_by_theirs() {
-    let mut cluster = Cluster::with_spares("oottt", &[1, 2, 3]);
+    let mut cluster = Cluster::with_spares("oottt", &[1, 2, 3], Program::V2);
     cluster.elect(1);
     cluster.change(3, &ConfChange::single(AddVoter(id(4))));
     cluster.pass(3);
@@ -179,7 +176,7 @@ fn leader_of_theirs_is_removed() {
 #[test]
 fn invalid_conf_change_has_no_effect() {
     for mixture in ["too", "tot"] {
-        let mut cluster = Cluster::of(mixture);
+        let mut cluster = Cluster::with_program(mixture, Program::V2);
         cluster.elect(1);
         cluster.change(1, &ConfChange::of([1, 2, 3].map(|node| Remove(id(node))), Transition::Auto));
         cluster.pass(3);
@@ -201,7 +198,7 @@ fn step_of_node_0_is_skipped() {
     ours.settle();
     assert_eq!(ours.applied().history.len(), 1, "nothing beside the blank entry");
     for mixture in ["toot", "toto"] {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
         cluster.change(1, &ConfChange::single(Remove(id(0))));
         cluster.change(1, &ConfChange::of([Remove(id(0)), AddVoter(id(4))], Transition::Auto));
@@ -234,7 +231,7 @@ fn removed_leader_sends_its_commit_index_in_a_vote_rejection() {
 /// Our leader writes the membership into a change. raft-rs ignores that, and passes it on when it leads.
 #[test]
 fn node_with_empty_storage_learns_the_members_through_raft_rs() {
-    let mut cluster = Cluster::with_spares("ottto", &[1, 2, 3]);
+    let mut cluster = Cluster::build("ottto", 1, &[1, 2, 3], &[], |_, _| Settings::default());
     cluster.start_empty(5);
     cluster.elect(1);
     cluster.change(1, &ConfChange::single(AddLearner(id(4))));
@@ -245,4 +242,26 @@ fn node_with_empty_storage_learns_the_members_through_raft_rs() {
     cluster.change(leader, &ConfChange::single(AddVoter(id(5))));
     cluster.pass(5);
     assert_members(&cluster, &[2, 3, 4, 5], &[1, 2, 3, 5], &[4]);
+}
+
+/// raft-rs panics if it is the only voter, and gets `TimeoutNow` before it has written all of its entries.
+#[test]
+fn leader_of_ours_leaves_a_single_voter_under_load() {
+    let mut cluster = Cluster::of("ot");
+    cluster.elect(1);
+    assert!(cluster.on(1, |node| node.change(&ConfChange::single(Remove(id(1))))));
+    for _ in 0..10 {
+        cluster.on(1, |node| node.propose("a"));
+        // n2 takes all waiting messages in one turn.
+        while let Some(packet) = cluster.network.in_flight.pop_front() {
+            if packet.to == 2 {
+                cluster.node(2).step(&packet.bytes).unwrap();
+            } else {
+                cluster.deliver(&packet);
+            }
+        }
+        cluster.tick(2);
+    }
+    cluster.pass(20);
+    assert_eq!(cluster.leader(), Some(2));
 }

@@ -1,6 +1,6 @@
 //! Replication: batches, followers that are far behind, and conflicting logs.
 
-use interop::{Cluster, Kind, Packet, Settings};
+use interop::{Cluster, Kind, Packet, Program, Settings};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
 
@@ -180,7 +180,7 @@ fn uncommitted_tail_is_replaced() {
 /// An empty command is a command for our nodes, and an empty command for those of raft-rs.
 #[test]
 fn command_of_no_bytes() {
-    let mut cluster = Cluster::of("oto");
+    let mut cluster = Cluster::with_program("oto", Program::ANY_CONTEXT);
     cluster.elect(1);
     cluster.propose(1, "");
     cluster.propose(1, "a");

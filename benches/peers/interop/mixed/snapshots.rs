@@ -1,10 +1,7 @@
 //! Snapshots in both directions, with every kind of membership.
 
-use interop::Cluster;
-use quorate::{
-    NodeId,
-    consensus::{ChangeStep, ConfChange, Transition},
-};
+use interop::{Cluster, Program, Settings};
+use quorate_consensus::{ChangeStep, ConfChange, NodeId, Transition};
 
 use super::each_pair;
 
@@ -93,7 +90,7 @@ fn steps(transition: Transition) -> ConfChange {
 #[test]
 fn snapshot_with_joint_membership() {
     for mixture in ["otott", "totoo"] {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
         cluster.isolate(2);
         cluster.change(1, &steps(Transition::Explicit));
@@ -119,7 +116,7 @@ fn snapshot_with_joint_membership() {
 #[test]
 fn snapshot_with_auto_leave() {
     for mixture in ["otott", "toott", "ottoo", "totoo"] {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
         cluster.isolate(2);
         // n4 and n1 are a quorum of the incoming voters. So the configuration cannot be left while n4 is isolated.
@@ -142,7 +139,7 @@ fn snapshot_with_auto_leave() {
 #[test]
 fn snapshot_for_a_new_member() {
     for mixture in ["otot", "toto"] {
-        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3]);
+        let mut cluster = Cluster::with_spares(mixture, &[1, 2, 3], Program::V2);
         cluster.elect(1);
         cluster.propose(1, "a");
         cluster.isolate(4);
@@ -154,17 +151,22 @@ fn snapshot_for_a_new_member() {
     }
 }
 
-/// A node of raft-rs ignores a snapshot that does not include it as a member. It accepts a later one that does.
+/// A node of raft-rs ignores a snapshot that does not include it as a member. It gets a later one that does,
+/// also if the log still continues after the first.
 #[test]
 fn raft_rs_ignores_a_snapshot_from_before_it_joined() {
-    let mut cluster = Cluster::with_spares("otot", &[1, 2, 3]);
-    cluster.elect(1);
-    cluster.propose(1, "a");
-    cluster.on(1, |node| node.compact(0));
-    cluster.change(1, &ConfChange::single(ChangeStep::AddVoter(NodeId(4))));
-    cluster.pass(5);
-    assert_eq!(cluster.machine(4).index(), 0);
-    cluster.on(1, |node| node.compact(0));
-    cluster.pass(35);
-    cluster.assert_agreement(cluster.ids());
+    let settings = Settings { joiners_start_empty: true, takes_snapshots: false, ..Settings::default() };
+    for (keep, reports_snapshots) in [(0, true), (100, true), (0, false), (100, false)] {
+        let mut cluster = Cluster::build("otot", 1, &[1, 2, 3], &[], |_, _| settings.clone());
+        cluster.reports_snapshots = reports_snapshots;
+        cluster.elect(1);
+        cluster.propose(1, "a");
+        cluster.on(1, |node| node.compact(0));
+        cluster.change(1, &ConfChange::single(ChangeStep::AddVoter(NodeId(4))));
+        cluster.pass(5);
+        assert_eq!(cluster.machine(4).index(), 0);
+        cluster.on(1, |node| node.compact(keep));
+        cluster.pass(35);
+        cluster.assert_agreement(cluster.ids());
+    }
 }

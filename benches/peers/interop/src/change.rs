@@ -1,9 +1,6 @@
 //! Converts changes of membership and memberships between both libraries.
 
-use quorate::{
-    NodeId,
-    consensus::{ChangeStep, ConfChange, Membership, Transition},
-};
+use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange, Membership, NodeId, Transition};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
 
 /// The members of the cluster, with their roles. All lists are in ascending order.
@@ -80,14 +77,15 @@ fn step_to_theirs(step: &ChangeStep) -> ConfChangeSingle {
     single
 }
 
-/// Converts a change to the older form of raft-rs, if it has a single step.
+/// Converts a change to the older form of raft-rs, if it has that format and a single step.
 pub(crate) fn to_single(change: &ConfChange) -> Option<eraftpb::ConfChange> {
     let [step] = change.steps[..] else { return None };
     if change.transition != Transition::Auto {
         return None;
     }
     let step = step_to_theirs(&step);
-    let mut single = eraftpb::ConfChange::default();
+    let ChangeFormat::V1 { id } = change.format else { return None };
+    let mut single = eraftpb::ConfChange { id, ..eraftpb::ConfChange::default() };
     single.set_change_type(step.get_change_type());
     single.node_id = step.node_id;
     single.context = change.context.to_vec().into();
@@ -101,7 +99,8 @@ pub(crate) fn ours_in_words(change: &ConfChange) -> String {
         ChangeStep::Remove(node) => format!(" -{}", node.0),
     };
     let steps: String = change.steps.iter().map(step).collect();
-    format!("change {:?}{steps} {}", change.transition, String::from_utf8_lossy(&change.context))
+    let format = to_single(change).map_or("V2".to_owned(), |single| format!("V1 id={}", single.id));
+    format!("{format} change {:?}{steps} {}", change.transition, String::from_utf8_lossy(&change.context))
 }
 
 pub(crate) fn theirs_in_words(change: &ConfChangeV2) -> String {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate::consensus::ConfChange;
+use quorate_consensus::{ConfChange, StorageWriter};
 use raft::eraftpb::MessageType;
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
-use crate::{Kind, Machine, Network, Node, Packet, Settings, View, ours::Ours, theirs::Theirs};
+use crate::{
+    Kind, Machine, Network, Node, Packet, Program, Settings, View, import::import, ours::Ours, theirs::Theirs,
+};
 
 /// A cluster of nodes with ids from 1. Nothing happens unless the test calls for it. After each step, the cluster
 /// checks that no two nodes have applied different entries at the same index, and that no read misses anything that was
@@ -32,6 +34,8 @@ pub struct Cluster {
     next_ticket: u64,
     /// The probability, in percent, that a node acts on a message at once. Otherwise, it waits for further messages.
     pub haste: u32,
+    /// Whether the programs call `report_snapshot`.
+    pub reports_snapshots: bool,
 }
 
 impl Cluster {
@@ -57,10 +61,17 @@ impl Cluster {
         Self::build(mixture, 1, &voters, logs, |_, _| Settings::default())
     }
 
-    /// Creates a cluster with these `voters`. The other nodes are not members yet.
+    /// Creates a cluster with these `voters`. The other nodes are empty, and not members yet.
     #[must_use]
-    pub fn with_spares(mixture: &str, voters: &[u64]) -> Self {
-        Self::build(mixture, 1, voters, &[], |_, _| Settings::default())
+    pub fn with_spares(mixture: &str, voters: &[u64], program: Program) -> Self {
+        let settings = Settings { program, joiners_start_empty: true, ..Settings::default() };
+        Self::build(mixture, 1, voters, &[], |_, _| settings.clone())
+    }
+
+    /// Creates a cluster of voters that run this program.
+    #[must_use]
+    pub fn with_program(mixture: &str, program: Program) -> Self {
+        Self::with_settings(mixture, |_, _| Settings { program, ..Settings::default() })
     }
 
     /// Creates a cluster with all of these options.
@@ -81,8 +92,10 @@ impl Cluster {
         };
         let kinds: Vec<_> = mixture.chars().map(kind).collect();
         let node = |(position, kind): (usize, &Kind)| -> Box<dyn Node> {
-            let (id, terms) = (position as u64 + 1, logs.get(position).copied().unwrap_or_default());
+            let id = position as u64 + 1;
+            let terms = logs.get(position).copied().unwrap_or_default();
             let settings = settings(id, *kind);
+            let voters = if settings.joiners_start_empty && !voters.contains(&id) { &[] } else { voters };
             match kind {
                 Kind::Ours => Box::new(Ours::new(id, seed.wrapping_mul(64) + id, &settings, voters, terms)),
                 Kind::Theirs => Box::new(Theirs::new(id, &settings, voters, terms)),
@@ -102,6 +115,7 @@ impl Cluster {
             reads: BTreeMap::new(),
             next_ticket: 1,
             haste: 100,
+            reports_snapshots: true,
         }
     }
 
@@ -113,6 +127,22 @@ impl Cluster {
         let position = usize::try_from(id).expect("a small number") - 1;
         self.kinds[position] = Kind::Ours;
         self.nodes[position] = Box::new(Ours::new(id, id, &Settings::default(), &[], &[]));
+    }
+
+    /// Replaces a node of raft-rs by one of this library, which imports its data. `open` is called for the
+    /// import, and again for the start.
+    ///
+    /// # Panics
+    /// Panics if it is not a node of raft-rs, or if the import fails.
+    pub fn import<W: StorageWriter + 'static>(&mut self, id: u64, program: Program, open: impl Fn() -> W) {
+        let old = self.at(id).disk().expect("a node of raft-rs");
+        let machine = self.machine(id);
+        import(&old, machine.index(), machine.to_bytes(), &mut open()).unwrap();
+        let position = usize::try_from(id).unwrap() - 1;
+        let settings = Settings { program, ..Settings::default() };
+        self.kinds[position] = Kind::Ours;
+        self.nodes[position] = Box::new(Ours::with_storage(id, id, &settings, open()));
+        self.compared[position] = 0;
     }
 
     /// Returns one node.
@@ -167,7 +197,7 @@ impl Cluster {
         self.ids().filter(leads).max_by_key(|id| self.view(*id).term)
     }
 
-    /// Makes a call to the node, and then handles everything that it wants done.
+    /// Makes a call to the node, and then ends its turn.
     pub fn on<T>(&mut self, id: u64, call: impl FnOnce(&mut dyn Node) -> T) -> T {
         let result = call(self.node(id));
         if self.haste >= 100 || self.random.random_ratio(self.haste, 100) {
@@ -177,7 +207,7 @@ impl Cluster {
     }
 
     fn process(&mut self, id: u64) {
-        let packets = self.node(id).carry_out();
+        let packets = self.node(id).handle_ready();
         self.compare(id);
         for (ticket, index) in self.node(id).take_reads() {
             // If the network duplicates messages, a read may be answered twice. The first answer counts.
@@ -214,7 +244,7 @@ impl Cluster {
     }
 
     fn report_snapshot(&mut self, packet: &Packet, arrived: bool) {
-        if packet.kind() == MessageType::MsgSnapshot && self.is_up(packet.from) {
+        if self.reports_snapshots && packet.kind() == MessageType::MsgSnapshot && self.is_up(packet.from) {
             self.on(packet.from, |node| node.report_snapshot(packet.to, arrived));
         }
     }

@@ -10,9 +10,22 @@ use raft::{
 
 use crate::Machine;
 
-/// Clones are handles to the same disk.
+/// The storage of a raft-rs node. Clones are handles to the same disk.
 #[derive(Clone, Default)]
-pub(crate) struct Disk(pub(crate) Rc<RefCell<Held>>);
+pub struct Disk(pub(crate) Rc<RefCell<Held>>);
+
+impl Disk {
+    /// Returns the stored entries.
+    #[must_use]
+    pub fn log(&self) -> Vec<Entry> {
+        self.0.borrow().entries.clone()
+    }
+
+    /// Resets the commit index, as a crash may do: raft-rs does not ask for a sync when it changes.
+    pub fn lose_commit_index(&self) {
+        self.0.borrow_mut().hard_state.commit = 0;
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Held {

@@ -14,14 +14,18 @@
 mod change;
 mod cluster;
 mod disk;
+mod import;
 mod machine;
 mod network;
 mod node;
 mod ours;
+mod program;
 mod theirs;
 
 pub use change::Members;
 pub use cluster::Cluster;
+pub use disk::Disk;
 pub use machine::Machine;
 pub use network::{Network, Packet};
 pub use node::{Kind, Node, Settings, View, mixtures};
+pub use program::Program;

@@ -1,11 +1,14 @@
 //! A state machine that records what it applies.
 
+/// The data of the snapshot with which the first nodes may be created. It ends with entry 1 of term 1.
+pub(crate) const FIRST_SNAPSHOT: &[u8] = b"1@1 [] blank";
+
 /// All entries as text, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Machine {
     /// The term of the last entry.
     pub term: u64,
-    /// The applied entries, beginning with the first one: `7@2 command a`.
+    /// The applied entries, beginning with the first one, each with its context: `7@2 [1/5] command a`.
     pub history: Vec<String>,
 }
 

@@ -1,9 +1,9 @@
 //! The common interface of both kinds of nodes for the tests.
 
 use bytes::Bytes;
-use quorate::consensus::ConfChange;
+use quorate_consensus::ConfChange;
 
-use crate::{Machine, Members, Packet};
+use crate::{Disk, Machine, Members, Packet, Program};
 
 /// The library that a node uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,9 +22,14 @@ pub fn mixtures(nodes: u32) -> Vec<String> {
     (1..(1_u32 << nodes) - 1).map(|bits| (0..nodes).map(|node| letter(bits, node)).collect()).collect()
 }
 
-/// The settings of a node that both libraries have.
+/// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The program that runs on the node.
+    pub program: Program,
+    /// The first voters start with a snapshot, and the other nodes with nothing. raft-rs needs that snapshot,
+    /// because its log does not name the first voters. Otherwise every node is given the first voters.
+    pub joiners_start_empty: bool,
     /// Ask for pre-votes before an election.
     pub pre_vote: bool,
     /// A leader without a quorum steps down, and a node that has a leader does not vote.
@@ -37,6 +42,10 @@ pub struct Settings {
     pub max_inflight_messages: usize,
     /// Only for this library: the number of ticks after which a snapshot counts as lost.
     pub snapshot_ticks: u32,
+    /// Only for this library: take a snapshot when a node was added or wants one, as the guide says.
+    pub takes_snapshots: bool,
+    /// Only for this library: handle all `Ready`s in each turn, as the guide says, and not only one.
+    pub handles_all_readys: bool,
 }
 
 impl Settings {
@@ -47,12 +56,16 @@ impl Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            program: Program::V1,
+            joiners_start_empty: false,
             pre_vote: true,
             check_quorum: true,
             priority: 0,
             max_message_bytes: 1 << 20,
             max_inflight_messages: 256,
             snapshot_ticks: 30,
+            takes_snapshots: true,
+            handles_all_readys: true,
         }
     }
 }
@@ -62,6 +75,8 @@ impl Default for Settings {
 pub struct View {
     /// Its term.
     pub term: u64,
+    /// Its vote in this term.
+    pub vote: Option<u64>,
     /// Whether it is the leader of this term.
     pub leads: bool,
     /// The leader that it follows, or itself.
@@ -84,12 +99,14 @@ pub trait Node {
     /// # Errors
     /// Returns the error of the library.
     fn step(&mut self, bytes: &Bytes) -> Result<(), String>;
-    /// Handles everything that the node wants done. Returns the messages that it sends.
-    fn carry_out(&mut self) -> Vec<Packet>;
+    /// Ends a turn of the node's loop. Returns the messages that it sends.
+    fn handle_ready(&mut self) -> Vec<Packet>;
     /// Makes the node campaign.
     fn campaign(&mut self);
     /// Proposes a command. Returns whether it was accepted.
     fn propose(&mut self, text: &str) -> bool;
+    /// Does the same with this context, instead of the one that the program would choose.
+    fn propose_with_context(&mut self, context: &[u8], text: &str) -> bool;
     /// Proposes a change of membership. Returns whether it was accepted.
     fn change(&mut self, change: &ConfChange) -> bool;
     /// Begins a read. Returns whether it was accepted.
@@ -119,5 +136,17 @@ pub trait Node {
     /// Returns how many of its forwarded proposals it has seen in the leader's log. raft-rs does not support this.
     fn known_forwards(&self) -> usize {
         0
+    }
+    /// Asks the leader for a snapshot. Returns whether the request was made. Only raft-rs supports this.
+    fn request_snapshot(&mut self) -> bool {
+        false
+    }
+    /// Returns the entry that the requested snapshot must contain, until it has arrived.
+    fn requested_snapshot(&self) -> Option<u64> {
+        None
+    }
+    /// Returns its storage, if it is a node of raft-rs.
+    fn disk(&self) -> Option<Disk> {
+        None
     }
 }

@@ -1,34 +1,54 @@
-//! A node of this library.
+//! A node of this library, driven as `docs/guide/from_raft_rs.md` says.
 
 use bytes::{Bytes, BytesMut};
-use quorate::{
-    NodeId,
-    consensus::{
-        ConfChange, Config, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState,
-        LogIndex, MemStorage, RawNode, ReadId, ReadOutcome, Snapshot, SnapshotStatus, StateRole, Storage,
-        StorageWriter, Term, discard_logger, wire,
-    },
+use quorate_consensus::{
+    ConfChange, Config, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardOutcome, HardState,
+    LogIndex, MemStorage, Membership, NodeId, Proposal, RawNode, ReadId, ReadOutcome, Ready, Snapshot,
+    SnapshotStatus, StateRole, Storage, StorageWriter, Term, discard_logger, wire,
 };
 
 use crate::{
-    Machine, Members, Node, Packet, Settings, View,
+    Machine, Members, Node, Packet, Program, Settings, View,
     change::ours_in_words,
-    machine::{command_in_words, in_words},
+    machine::{FIRST_SNAPSHOT, command_in_words, in_words},
+    program::{added_node, check_address},
 };
 
-pub(crate) struct Ours {
+pub(crate) struct Ours<W> {
+    settings: Settings,
+    requests: u64,
     config: Config,
     raw: Option<RawNode>,
-    disk: MemStorage,
+    disk: W,
     machine: Machine,
     reads: Vec<(ReadId, u64)>,
     ended: Vec<(u64, Option<u64>)>,
     known_forwards: usize,
 }
 
-impl Ours {
+impl Ours<MemStorage> {
     /// Creates a node whose log has entries of these terms.
     pub(crate) fn new(id: u64, seed: u64, settings: &Settings, voters: &[u64], terms: &[u64]) -> Self {
+        let membership = Membership::of_voters(voters.iter().copied().map(NodeId));
+        let mut disk = MemStorage::with_membership(membership.clone());
+        let entries: Vec<_> = (1..).zip(terms).map(|(index, term)| command(*term, index)).collect();
+        disk.append(&Entries::try_from(entries).expect("a log from 1 on")).expect("the disk is new");
+        let mut term = Term(terms.last().copied().unwrap_or_default());
+        if settings.joiners_start_empty && !voters.is_empty() {
+            let snapshot =
+                Snapshot { last: EntryId::new(1, 1), membership, data: FIRST_SNAPSHOT.to_vec().into() };
+            term = snapshot.last.term;
+            let ready = Ready { snapshot: Some(Box::new(snapshot)), must_sync: true, ..Ready::default() };
+            disk.write(&ready).expect("the disk is new");
+        }
+        disk.set_hard_state(HardState { term, ..HardState::default() });
+        Self::with_storage(id, seed, settings, disk)
+    }
+}
+
+impl<W: StorageWriter> Ours<W> {
+    /// Starts a node with an empty state machine.
+    pub(crate) fn with_storage(id: u64, seed: u64, settings: &Settings, disk: W) -> Self {
         let mut config = Config::new(NodeId(id), seed);
         config.election_ticks = Settings::ELECTION_TICKS;
         config.pre_vote = settings.pre_vote;
@@ -39,16 +59,18 @@ impl Ours {
         config.overrides.snapshot_ticks = Some(settings.snapshot_ticks);
         // Compacted entries must not be available from memory either.
         config.max_log_bytes_in_memory = 0;
-        let disk = MemStorage::with_voters(voters.iter().copied().map(NodeId));
-        let entry =
-            |(index, term): (u64, &u64)| Entry::command(EntryId::new(*term, index), format!("of {term}"));
-        let entries: Vec<_> = (1..).zip(terms).map(entry).collect();
-        disk.append(&Entries::try_from(entries).expect("a log from 1 on")).expect("the disk is new");
-        let term = Term(terms.last().copied().unwrap_or_default());
-        disk.set_hard_state(HardState { term, ..HardState::default() });
-        let machine = Machine::default();
-        let (reads, ended) = (Vec::new(), Vec::new());
-        let mut node = Self { config, raw: None, disk, machine, reads, ended, known_forwards: 0 };
+        config.forward_proposals = !settings.program.has_request_ids;
+        let mut node = Self {
+            settings: settings.clone(),
+            requests: 0,
+            config,
+            raw: None,
+            disk,
+            machine: Machine::default(),
+            reads: Vec::new(),
+            ended: Vec::new(),
+            known_forwards: 0,
+        };
         node.restart();
         node
     }
@@ -57,18 +79,33 @@ impl Ours {
         self.raw.as_mut().expect("the node is up")
     }
 
+    fn next_context(&mut self) -> Vec<u8> {
+        self.requests += 1;
+        self.settings.program.context(self.config.id.0, self.requests)
+    }
+
     fn restore(&mut self, snapshot: &Snapshot) {
         let last = snapshot.last;
         self.machine = Machine::restored(last.term.0, last.index.0, &snapshot.data.to_bytes().unwrap());
     }
 }
 
+fn command(term: u64, index: u64) -> Entry {
+    let context = Context::new(Program::V1.context(1, index).into());
+    Proposal { context, ..Proposal::command(format!("of {term}").into()) }
+        .into_entry(EntryId::new(term, index))
+}
+
 fn what(entry: &Entry) -> String {
-    match entry.kind() {
+    let content = match entry.kind() {
         EntryKind::Noop => "blank".to_owned(),
         EntryKind::Normal => command_in_words(entry.data()),
         EntryKind::ConfChange => ConfChange::from_data(entry.data()).as_ref().map(ours_in_words).unwrap(),
-    }
+    };
+    // raft-rs sees a mark in an empty command that has no context.
+    let has_mark = entry.kind() == EntryKind::Normal && entry.data().is_empty() && entry.context().is_empty();
+    let context = if has_mark { b"\0empty command" } else { entry.context().as_bytes() };
+    format!("[{}] {content}", context.escape_ascii())
 }
 
 fn packet(envelope: &Envelope) -> Packet {
@@ -77,7 +114,7 @@ fn packet(envelope: &Envelope) -> Packet {
     Packet { from: envelope.from.0, to: envelope.to.0, bytes: buffer.freeze() }
 }
 
-impl Node for Ours {
+impl<W: StorageWriter> Node for Ours<W> {
     fn tick(&mut self, _timeout: u32) {
         self.raw().tick();
     }
@@ -87,8 +124,9 @@ impl Node for Ours {
         self.raw().step(envelope).map_err(|error| error.to_string())
     }
 
-    fn carry_out(&mut self) -> Vec<Packet> {
+    fn handle_ready(&mut self) -> Vec<Packet> {
         let mut sent = Vec::new();
+        let mut has_added_node = false;
         while self.raw().has_ready() {
             let mut ready = self.raw().ready().expect("the log can be read");
             sent.extend(ready.messages.drain(..).map(|message| packet(&message)));
@@ -98,6 +136,13 @@ impl Node for Ours {
             }
             for entry in ready.committed_entries.iter().flat_map(|run| run.iter()) {
                 self.machine.apply(entry.id.term.0, entry.id.index.0, &what(entry));
+            }
+            for entry in ready.commands().filter(|entry| !entry.data().is_empty()) {
+                self.settings.program.check_context(entry.context().as_bytes());
+            }
+            for applied in ready.conf_changes.iter().filter(|applied| added_node(&applied.change).is_some()) {
+                check_address(&applied.change.context);
+                has_added_node = true;
             }
             for read in ready.reads.drain(..) {
                 let position = self.reads.iter().position(|(id, _)| *id == read.id).expect("it was begun");
@@ -111,7 +156,12 @@ impl Node for Ours {
             let is_appended = |outcome| matches!(outcome, ForwardOutcome::Appended(_));
             self.known_forwards += ready.forwards.iter().filter(|f| is_appended(f.outcome)).count();
             self.raw().advance(ready);
-            sent.extend(self.raw().persisted_messages().map(|message| packet(&message)));
+            if !self.settings.handles_all_readys {
+                break;
+            }
+        }
+        if self.settings.takes_snapshots && (has_added_node || self.raw().is_snapshot_wanted()) {
+            self.compact(u64::MAX);
         }
         sent
     }
@@ -122,11 +172,21 @@ impl Node for Ours {
     }
 
     fn propose(&mut self, text: &str) -> bool {
-        self.raw().propose(text.to_owned()).is_ok()
+        if !self.settings.program.has_request_ids {
+            return self.raw().propose(text.to_owned()).is_ok();
+        }
+        let context = self.next_context();
+        self.propose_with_context(&context, text)
+    }
+
+    fn propose_with_context(&mut self, context: &[u8], text: &str) -> bool {
+        self.raw().propose_with_context(context.to_vec(), text.to_owned()).is_ok()
     }
 
     fn change(&mut self, change: &ConfChange) -> bool {
-        self.raw().propose_conf_change(change).is_ok()
+        let context = self.next_context();
+        let change = self.settings.program.complete(change, self.requests);
+        self.raw().propose_conf_change_with_context(context, &change).is_ok()
     }
 
     fn read(&mut self, ticket: u64) -> bool {
@@ -150,8 +210,9 @@ impl Node for Ours {
     }
 
     fn compact(&mut self, keep: u64) {
+        let index = LogIndex(self.machine.index());
         let data = Bytes::from(self.machine.to_bytes());
-        if let Some(snapshot) = self.raw().create_snapshot(data).expect("the log can be read") {
+        if let Some(snapshot) = self.raw().create_snapshot(index, data).expect("the log can be read") {
             self.disk.compact(snapshot, keep).expect("the disk takes a newer snapshot");
         }
     }
@@ -166,7 +227,7 @@ impl Node for Ours {
         // Each start uses another seed.
         self.config.seed = self.config.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         self.config.applied = LogIndex(self.machine.index());
-        let raw = RawNode::new(self.config.clone(), self.disk.clone(), discard_logger());
+        let raw = RawNode::new(self.config.clone(), self.disk.reader(), discard_logger());
         self.raw = Some(raw.expect("a crash leaves a sound disk"));
     }
 
@@ -178,6 +239,7 @@ impl Node for Ours {
         let status = self.raw.as_ref().expect("the node is up").status();
         View {
             term: status.hard_state.term.0,
+            vote: status.hard_state.vote.map(|node| node.0),
             leads: status.role == StateRole::Leader,
             leader: status.leader.map(|leader| leader.0),
             commit: status.hard_state.commit.0,
@@ -195,12 +257,14 @@ impl Node for Ours {
     }
 
     fn log(&self) -> Vec<String> {
-        let (first, last) = (self.disk.first_index().unwrap(), self.disk.last_index().unwrap());
-        if last < first {
-            return Vec::new();
-        }
-        let entries = self.disk.entries(first, last, usize::MAX).unwrap();
-        entries.iter().map(|entry| in_words(entry.id.term.0, entry.id.index.0, &what(entry))).collect()
+        let reader = self.disk.reader();
+        let first = reader.first_index().unwrap().0;
+        let last = reader.last_index().unwrap().0;
+        let runs: Vec<_> = (first..=last)
+            .map(LogIndex)
+            .map(|index| reader.entries(index, index, usize::MAX).unwrap())
+            .collect();
+        runs.iter().flatten().map(|entry| in_words(entry.id.term.0, entry.id.index.0, &what(entry))).collect()
     }
 
     fn known_forwards(&self) -> usize {

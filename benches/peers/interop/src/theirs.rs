@@ -1,25 +1,33 @@
-//! A node of raft-rs. It is driven in the same order as in the examples of raft-rs.
+//! A node of raft-rs, driven as its real programs do it.
+//!
+//! It handles one `Ready` in each turn, proposes commands and changes in any role, and panics if it applies
+//! an entry that its [`Program`] would not have written.
 
 use std::cell::RefMut;
 
 use bytes::Bytes;
 use protobuf::Message as _;
-use quorate::consensus::ConfChange;
+use quorate_consensus::ConfChange;
 use raft::{
     Config, Error, RawNode, SnapshotStatus, StateRole,
-    eraftpb::{self, ConfChangeSingle, ConfChangeV2, ConfState, Entry, EntryType, Message},
+    eraftpb::{
+        self, ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, Message, Snapshot,
+    },
 };
 use slog::{Discard, Logger, o};
 
 use crate::{
-    Machine, Members, Node, Packet, Settings, View,
+    Machine, Members, Node, Packet, Program, Settings, View,
     change::{theirs_in_words, to_single, to_theirs},
     disk::{Disk, Held},
-    machine::{command_in_words, in_words},
+    machine::{FIRST_SNAPSHOT, command_in_words, in_words},
+    program::check_address,
 };
 
 pub(crate) struct Theirs {
     config: Config,
+    program: Program,
+    requests: u64,
     raw: Option<RawNode<Disk>>,
     disk: Disk,
     ended: Vec<(u64, Option<u64>)>,
@@ -50,8 +58,19 @@ impl Theirs {
         let first_term = u64::from(settings.priority > 0);
         held.hard_state.term = terms.last().copied().unwrap_or(first_term);
         held.append((1..).zip(terms).map(|(index, term)| command(*term, index)).collect());
+        if settings.joiners_start_empty && !voters.is_empty() {
+            let mut snapshot = Snapshot { data: FIRST_SNAPSHOT.into(), ..Snapshot::default() };
+            let metadata = snapshot.mut_metadata();
+            metadata.index = 1;
+            metadata.term = 1;
+            metadata.set_conf_state(held.members.clone());
+            held.install(&snapshot);
+            held.hard_state.term = 1;
+            held.hard_state.commit = 1;
+        }
         drop(held);
-        let mut node = Self { config, raw: None, disk, ended: Vec::new() };
+        let mut node =
+            Self { config, program: settings.program, requests: 0, raw: None, disk, ended: Vec::new() };
         node.restart();
         node
     }
@@ -64,24 +83,40 @@ impl Theirs {
         self.disk.0.borrow_mut()
     }
 
+    fn next_context(&mut self) -> Vec<u8> {
+        self.requests += 1;
+        self.program.context(self.config.id, self.requests)
+    }
+
     fn apply(&mut self, committed: Vec<Entry>) {
         for entry in committed {
+            if !entry.data.is_empty() {
+                self.program.check_context(&entry.context);
+            }
+            if entry.get_entry_type() != EntryType::EntryNormal {
+                self.apply_change(&entry);
+            }
+            // This comes last, because raft-rs may ask for a snapshot before it returns the new members.
             self.held().machine.apply(entry.term, entry.index, &what(&entry));
-            if entry.get_entry_type() == EntryType::EntryNormal {
-                continue;
-            }
-            // An invalid change has no effect on any node.
-            if let Ok(members) = self.raw().apply_conf_change(&change_in(&entry)) {
-                self.held().members = members;
-            }
-            // A leader that is not a voter any more stays the leader, and panics later. The application has to prevent
-            // this.
-            let (id, raft) = (self.config.id, &mut self.raw().raft);
-            if raft.state == StateRole::Leader && !raft.promotable() {
-                let term = raft.term;
-                raft.become_follower(term, 0);
-                assert_ne!(raft.leader_id, id);
-            }
+        }
+    }
+
+    fn apply_change(&mut self, entry: &Entry) {
+        let is_v2 = entry.get_entry_type() == EntryType::EntryConfChangeV2;
+        assert_eq!(is_v2, self.program.uses_v2, "the program does not understand {entry:?}");
+        let change = change_in(entry);
+        if change.changes.iter().any(|step| step.get_change_type() != ConfChangeType::RemoveNode) {
+            check_address(&change.context);
+        }
+        // An invalid change has no effect on any node.
+        if let Ok(members) = self.raw().apply_conf_change(&change) {
+            self.held().members = members;
+        }
+        // A leader that is not a voter any more would stay the leader, and panic later.
+        let raft = &mut self.raw().raft;
+        if raft.state == StateRole::Leader && !raft.promotable() {
+            let term = raft.term;
+            raft.become_follower(term, 0);
         }
     }
 
@@ -92,16 +127,21 @@ impl Theirs {
 }
 
 fn command(term: u64, index: u64) -> Entry {
-    Entry { term, index, data: format!("of {term}").into_bytes().into(), ..Entry::default() }
+    let context = Program::V1.context(1, index).into();
+    Entry { term, index, context, data: format!("of {term}").into_bytes().into(), ..Entry::default() }
 }
 
 fn what(entry: &Entry) -> String {
-    match entry.get_entry_type() {
-        // Applications of raft-rs distinguish the empty entries of their leader from our empty commands in this way.
+    let content = match entry.get_entry_type() {
         EntryType::EntryNormal if entry.data.is_empty() && entry.context.is_empty() => "blank".to_owned(),
         EntryType::EntryNormal => command_in_words(&entry.data),
-        EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => theirs_in_words(&change_in(entry)),
-    }
+        EntryType::EntryConfChange => {
+            let id = eraftpb::ConfChange::parse_from_bytes(&entry.data).expect("raft-rs can read it").id;
+            format!("V1 id={id} {}", theirs_in_words(&change_in(entry)))
+        }
+        EntryType::EntryConfChangeV2 => format!("V2 {}", theirs_in_words(&change_in(entry))),
+    };
+    format!("[{}] {content}", entry.context.escape_ascii())
 }
 
 fn change_in(entry: &Entry) -> ConfChangeV2 {
@@ -137,9 +177,9 @@ impl Node for Theirs {
         }
     }
 
-    fn carry_out(&mut self) -> Vec<Packet> {
+    fn handle_ready(&mut self) -> Vec<Packet> {
         let mut sent = Vec::new();
-        while self.raw().has_ready() {
+        if self.raw().has_ready() {
             let mut ready = self.raw().ready();
             sent.extend(ready.take_messages());
             if !ready.snapshot().is_empty() {
@@ -172,13 +212,20 @@ impl Node for Theirs {
     }
 
     fn propose(&mut self, text: &str) -> bool {
-        self.raw().propose(Vec::new(), text.as_bytes().to_vec()).is_ok()
+        let context = self.next_context();
+        self.propose_with_context(&context, text)
+    }
+
+    fn propose_with_context(&mut self, context: &[u8], text: &str) -> bool {
+        self.raw().propose(context.to_vec(), text.as_bytes().to_vec()).is_ok()
     }
 
     fn change(&mut self, change: &ConfChange) -> bool {
-        match to_single(change) {
-            Some(single) => self.raw().propose_conf_change(Vec::new(), single).is_ok(),
-            None => self.raw().propose_conf_change(Vec::new(), to_theirs(change)).is_ok(),
+        let context = self.next_context();
+        let change = self.program.complete(change, self.requests);
+        match to_single(&change) {
+            Some(single) => self.raw().propose_conf_change(context, single).is_ok(),
+            None => self.raw().propose_conf_change(context, to_theirs(&change)).is_ok(),
         }
     }
 
@@ -200,6 +247,19 @@ impl Node for Theirs {
     fn report_snapshot(&mut self, to: u64, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw().report_snapshot(to, status);
+    }
+
+    fn request_snapshot(&mut self) -> bool {
+        self.raw().request_snapshot().is_ok()
+    }
+
+    fn requested_snapshot(&self) -> Option<u64> {
+        let index = self.raw.as_ref()?.raft.pending_request_snapshot;
+        (index > 0).then_some(index)
+    }
+
+    fn disk(&self) -> Option<Disk> {
+        Some(self.disk.clone())
     }
 
     fn compact(&mut self, keep: u64) {
@@ -227,6 +287,7 @@ impl Node for Theirs {
         let raft = &self.raw.as_ref().expect("the node is up").raft;
         View {
             term: raft.term,
+            vote: Some(raft.vote).filter(|vote| *vote != 0),
             leads: raft.state == StateRole::Leader,
             leader: Some(raft.leader_id).filter(|leader| *leader != 0),
             commit: raft.raft_log.committed,

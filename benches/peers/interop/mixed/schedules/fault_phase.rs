@@ -2,11 +2,8 @@
 
 use std::fmt::Debug;
 
-use interop::{Cluster, Settings, mixtures};
-use quorate::{
-    NodeId,
-    consensus::{ChangeStep, ConfChange, Transition},
-};
+use interop::{Cluster, Program, Settings, mixtures};
+use quorate_consensus::{ChangeStep, ConfChange, NodeId, Transition};
 use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_pcg::Pcg64Mcg;
 
@@ -15,6 +12,7 @@ pub(crate) struct Storm {
     pub(crate) cluster: Cluster,
     pub(crate) random: Pcg64Mcg,
     conditions: NetworkConditions,
+    program: Program,
     proposed: u32,
     is_traced: bool,
 }
@@ -44,7 +42,10 @@ impl Storm {
             _ => 0,
         };
         let is_preferred = random.random_bool(0.2);
+        let program = Program { uses_v2: random.random(), has_request_ids: random.random() };
         let shared = Settings {
+            program,
+            joiners_start_empty: random.random(),
             max_message_bytes: random.random_range(0..200),
             max_inflight_messages: random.random_range(1..6),
             ..Settings::default()
@@ -68,7 +69,7 @@ impl Storm {
             changes: random.random_range(0..100),
         };
         let is_traced = std::env::var_os("QUORATE_TRACE").is_some();
-        Self { cluster, random, conditions, proposed: 0, is_traced }
+        Self { cluster, random, conditions, program, proposed: 0, is_traced }
     }
 
     pub(crate) fn note(&self, what: impl Debug) {
@@ -96,7 +97,8 @@ impl Storm {
             600..790 => self.cluster.tick(id),
             790..840 => self.client_proposes(id),
             840..880 => drop(self.cluster.read(id)),
-            880..900 => self.compact(id),
+            880..895 => self.compact(id),
+            895..900 => self.request_snapshot(id),
             900..930 => self.membership_changes(id),
             985..990 => self.cluster.on(id, |node| node.campaign()),
             _ => self.leadership_goes(id),
@@ -138,6 +140,17 @@ impl Storm {
         self.cluster.on(id, |node| node.compact(keep));
     }
 
+    fn request_snapshot(&mut self, id: u64) {
+        // A request with uncommitted entries also breaks clusters of raft-rs alone. A late snapshot can
+        // delete acknowledged entries, and the leader may need this follower to commit the requested entry.
+        let view = self.cluster.view(id);
+        if view.commit < view.last {
+            return;
+        }
+        self.note((id, "requests a snapshot"));
+        self.cluster.on(id, |node| node.request_snapshot());
+    }
+
     fn membership_changes(&mut self, id: u64) {
         if !self.chance(self.conditions.changes) {
             return;
@@ -155,7 +168,11 @@ impl Storm {
         let transitions = [Transition::Auto, Transition::Implicit, Transition::Explicit];
         let transition =
             if count == 0 { Transition::Auto } else { *transitions.choose(&mut self.random).unwrap() };
-        let change = ConfChange::of(steps.into_iter().take(count), transition);
+        let change = if self.program.uses_v2 {
+            ConfChange::of(steps.into_iter().take(count), transition)
+        } else {
+            ConfChange::single(steps[0])
+        };
         self.note((id, "changes the membership", &change));
         self.cluster.on(id, |node| node.change(&change));
     }

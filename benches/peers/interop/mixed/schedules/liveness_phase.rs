@@ -1,6 +1,6 @@
 //! The end of a schedule: all faults end, and all nodes must agree.
 
-use quorate::consensus::ConfChange;
+use quorate_consensus::ConfChange;
 
 use super::fault_phase::Storm;
 
@@ -43,11 +43,6 @@ impl Storm {
                 (false, true) => self.cluster.crash(id),
                 (true, true) | (false, false) => {}
             }
-        }
-        // If a snapshot is older than the membership of a node of raft-rs, that node cannot use it. Our leader sends the
-        // same snapshot again as long as its log continues after it, so no entries are kept.
-        for id in self.cluster.ids().filter(|id| belongs(*id)) {
-            self.cluster.on(id, |node| node.compact(0));
         }
         if !members.outgoing.is_empty() {
             if !members.auto_leave {
