@@ -156,8 +156,10 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
     let unindented =
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
     let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
-    let files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs"))));
-    let page = read("docs/guide/raw_node.md") + &read("docs/guide/nodes.md");
+    let mut files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs")))).to_vec();
+    files.push(unindented(&read("benches/peers/interop/src/import.rs")));
+    let page =
+        ["raw_node", "nodes", "from_raft_rs"].map(|page| read(format!("docs/guide/{page}.md"))).concat();
     let excerpts: Vec<_> =
         page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     assert!(excerpts.len() > 10, "the excerpts are not where they are looked for");
