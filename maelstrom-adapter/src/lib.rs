@@ -79,7 +79,7 @@
 //! | `apply` has panicked; the request has no effect on any node | error 13 |
 //! | after `init`: the node's directory is in use, is damaged, or belongs to another cluster | error 13 |
 //!
-//! A node answers as soon as it knows the outcome. With the default options, a command waits 800 ms for a
+//! A node answers as soon as it knows the outcome. With the default options, a request waits 800 ms for a
 //! leader, and then gets error 11. If the cluster makes no progress for four seconds, a read gets error 11,
 //! and a command in the log gets error 13. The client may have given up by then: those of `lin-kv` wait for
 //! one second, or ten times the latency if that is longer, and all others for five seconds.

@@ -7,11 +7,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use maelstrom::raw::{Handler, Message, Outbox, ReturnAddress};
-use maelstrom::{Error, ErrorCode, Result};
-use quorate_node::{Handle, Node, Outcome, RefusalReason};
+use maelstrom::{
+    Error, ErrorCode, Result,
+    raw::{Handler, Message, Outbox, ReturnAddress},
+};
 use quorate_node::{
-    Replicated,
+    Handle, Node, Outcome, RefusalReason, Replicated,
     consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
     transport::Inbox as _,
 };
@@ -118,10 +119,13 @@ impl<S: Replicated> Service<S> {
         let open = OpenRequest { client, command, handle: handle.clone(), _guard: open_guard.clone() };
         // The initial state is good enough for this, because it only matters whether there is an answer, and not which
         // one.
-        if unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false) {
+        let is_read = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
+        if !is_read {
+            open.propose();
+        } else if handle.status().core.leader.is_some() {
             open.query();
         } else {
-            open.propose();
+            open.await_leader_and_query();
         }
     }
 }
@@ -218,6 +222,17 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
                 Some(reply) => self.answer(&reply.flatten()),
                 // With the current state, the request is not read-only.
                 None => self.propose(),
+            }
+        });
+    }
+
+    /// A query would wait for a leader longer than some clients do. So an empty command waits in its place.
+    fn await_leader_and_query(self) {
+        self.handle.propose(Bytes::new()).on_done(move |outcome| {
+            if matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader) {
+                self.answer(&result(outcome).flatten());
+            } else {
+                self.query();
             }
         });
     }

@@ -81,7 +81,8 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        Typed::<S>::check(command)
+        // An empty command only lets time pass.
+        if command.is_empty() { Ok(()) } else { Typed::<S>::check(command) }
     }
 
     fn query(&self, command: Bytes) -> Self::Answer {

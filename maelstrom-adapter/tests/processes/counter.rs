@@ -1,8 +1,10 @@
 //! Tests what every replicated node does, with a state of the test in this process.
 
-use std::io::{BufRead as _, BufReader, PipeWriter, Write as _, pipe};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::{
+    io::{BufRead as _, BufReader, PipeWriter, Write as _, pipe},
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
 
 use clap::Parser;
 use crossbeam_channel::Receiver;
@@ -181,7 +183,7 @@ fn answer_is_not_sent_after_the_client_timeout() {
 }
 
 #[test]
-fn node_that_is_cut_off_after_one_message_waits_for_a_leader_only_once() {
+fn node_that_is_cut_off_after_one_message_refuses_reads_as_soon_as_commands() {
     let names = ["n1", "n2", "n3"];
     let mut peer = Node::start(&[]);
     let init = json!({ "type": "init", "msg_id": 1, "node_id": "n2", "node_ids": names });
@@ -191,10 +193,12 @@ fn node_that_is_cut_off_after_one_message_waits_for_a_leader_only_once() {
     node.send(&peer.message_for("n1"));
     peer.end();
 
-    // The read is the clock of this test: the node refuses it after five times the wait for a leader.
-    node.ask(2, &json!({ "type": "read" }));
-    for id in [3, 4] {
-        node.ask(id, &json!({ "type": "add", "delta": 1 }));
+    // All wait equally long, so they are refused in their order.
+    let bodies = [json!({ "type": "read" }), json!({ "type": "add", "delta": 1 })];
+    for (id, body) in (2..).zip(&bodies) {
+        node.ask(id, body);
+    }
+    for id in [2, 3] {
         let answer = node.answer();
         assert_eq!(answer["in_reply_to"], id, "{answer}");
         assert_eq!(answer["code"], 11, "{answer}");

@@ -272,7 +272,8 @@ impl RawNode {
     /// Proposes a change of membership. Only a leader can do this.
     ///
     /// Each node puts the change in effect when it hands out the committed entry, and says so in [`Ready::conf_changes`].
-    /// The change is done when it is [settled](Self::settled). A leader that has lost its vote then hands over.
+    /// The change is done when it is [settled](Self::settled). A leader that has lost its vote refuses
+    /// commands until then, and hands over.
     ///
     /// # Errors
     /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.

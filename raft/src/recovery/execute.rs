@@ -17,7 +17,7 @@ use crate::{
     group::GroupId,
     log::{DiskReader, internals::OfflineLog},
     metadata::ClusterMetadata,
-    repair::export_of,
+    node::Export,
     sessions::SystemState,
 };
 
@@ -78,7 +78,7 @@ impl RecoveryPlan {
         let write: WriteSnapshotFn = if log.snapshot.is_initial {
             self.initial_snapshot(group)
         } else {
-            export_of(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
+            Export::from(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
         };
         successor.add_group(group, log.snapshot.last, write)?;
         let with_state = self.reports[from].groups.get(&group).filter(|held| held.has_state);

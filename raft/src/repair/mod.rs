@@ -35,7 +35,7 @@ use self::{
     voters::VoterSet,
 };
 use crate::{
-    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, Snapshot, StorageError},
+    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
     health::{Conditions, event},
     log::{
@@ -301,7 +301,7 @@ impl Repairer {
         let revert = |state| self.store_snapshot(log, reader, 0, state, fetch).ok();
         let initial =
             |membership| Export { last: EntryId::ZERO, membership, epoch: 0, write: Box::new(|_| Ok(())) };
-        if let Some(what) = reader.previous_snapshot().map(export_of).and_then(revert) {
+        if let Some(what) = reader.previous_snapshot().map(Export::from).and_then(revert) {
             self.record(group, &format!("{what} still on its disk"));
         } else if peers.initial_members(group).map(initial).and_then(revert).is_some() {
             self.record(group, "its snapshot was removed, because all entries are still there");
@@ -351,10 +351,4 @@ impl Repairer {
             "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"
         );
     }
-}
-
-/// Returns the state in a stored snapshot. A replica has its epoch in that state.
-pub(crate) fn export_of(Snapshot { last, membership, data }: Snapshot) -> Export {
-    let write = Box::new(move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop));
-    Export { last, membership, epoch: 0, write }
 }

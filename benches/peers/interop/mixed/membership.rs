@@ -262,6 +262,5 @@ fn leader_of_ours_leaves_a_single_voter_under_load() {
         }
         cluster.tick(2);
     }
-    cluster.pass(20);
     assert_eq!(cluster.leader(), Some(2));
 }

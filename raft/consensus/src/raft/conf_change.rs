@@ -100,10 +100,11 @@ impl Raft {
         if !is_alone || self.log.latest_change() > self.log.applying() || self.log.is_restoring() {
             return Ok(());
         }
-        // A former voter may have led up to the current term.
-        let was_always_alone =
-            self.log.latest_change().max(self.log.stored_state()?.snapshot_index) == LogIndex::ZERO;
-        if term > self.term || was_always_alone {
+        // A former voter may have led up to the current term. If only the snapshot could have its removal,
+        // it is refused in that term all the same: this node can go on without it.
+        let has_no_change = self.log.latest_change() == LogIndex::ZERO;
+        let has_no_snapshot = self.log.stored_state()?.snapshot_index == LogIndex::ZERO;
+        if term > self.term || (has_no_change && (term == self.term || has_no_snapshot)) {
             return Err(StepError::OtherCluster { from: leader });
         }
         Ok(())

@@ -93,17 +93,14 @@ impl Raft {
         }
     }
 
-    /// Thesis §4.2.2: tells the voter with the longest log to campaign, before a removed leader steps down.
-    /// If that fails, the election timeouts apply as usual.
+    /// Thesis §4.2.2: tells a voter with the whole log to campaign, before a removed leader steps down. If
+    /// that fails, the election timeouts apply as usual.
     pub(crate) fn name_successor(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        let committed = self.log.committed();
-        let voters = leader.progress.iter().filter(|(node, _)| self.membership.voters.contains(*node));
-        // The entries that are on their way arrive before this message.
-        let best = voters.max_by_key(|(_, progress)| (progress.matched >= committed, progress.next));
-        let Some((to, progress)) = best else { return };
-        // A single voter wins at once, and raft-rs panics if it has not written all of its entries by then.
-        if progress.matched == self.log.last_index() || !self.membership.voters.is_quorum(|id| id == to) {
+        let matched = |node| leader.progress.of(node).map(|progress| progress.matched);
+        let successor =
+            self.membership.voters.nodes().find(|node| matched(*node) == Some(self.log.last_index()));
+        if let Some(to) = successor {
             self.send(to, Message::TimeoutNow);
         }
     }

@@ -274,7 +274,7 @@ fn members_that_could_not_be_read_back_are_refused() {
 fn log_on_disk_conforms() {
     let directory = directory();
     let open = |place: &str, initial_members| {
-        let log = open_log(&directory.path().join(place));
+        let log = groups::open_log(&directory.path().join(place));
         let mut storage = log.group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();
         // A new group becomes durable with its first write.
         storage.sync().unwrap();

@@ -7,7 +7,7 @@ use std::{
 
 use super::{files::*, *};
 
-fn open_log(directory: &Path) -> DiskLog {
+pub(super) fn open_log(directory: &Path) -> DiskLog {
     try_open_log(&Observed::default(), directory).unwrap()
 }
 

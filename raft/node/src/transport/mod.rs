@@ -33,7 +33,8 @@ pub trait Transport: Send {
     fn flush(&mut self) {}
 
     /// Returns the maximum size of a message, in bytes of the [wire format](crate::consensus::wire). A node does not start if its
-    /// entries could be larger. By default, there is no limit.
+    /// entries could be larger. By default, there is no limit. It does not apply to snapshots, whose data
+    /// should be read and sent in pieces on another thread.
     fn max_message_bytes(&self) -> usize {
         usize::MAX
     }

@@ -5,7 +5,7 @@ use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
-    client::{ClientBuilder, GroupLeadership},
+    client::{ClientBuilder, GroupLeadership, SessionUsage},
     node::{NodeStatus, StopReason},
     server::ServerError,
     transport::tcp::{Role, Secret},
@@ -150,6 +150,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn main_group(&self) -> Arc<dyn Handle>;
     fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError>;
     fn cluster_id(&self) -> u64;
+    fn session_usage(&self) -> Option<SessionUsage>;
     fn addresses(&self) -> Vec<(NodeId, String)>;
     fn groups(&self) -> Vec<Placement>;
     fn server_status(&self) -> ServerStatus;
@@ -320,6 +321,10 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
             }
         });
         Ok(Arc::new(builder.start(state)?.with_timeout(plan.clients.timeout)))
+    }
+
+    fn session_usage(&self) -> Option<SessionUsage> {
+        self.server.session_usage()
     }
 
     fn cluster_id(&self) -> u64 {

@@ -91,7 +91,7 @@ impl StateMachine for Texts {
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<(), BoxError> {
         let mut state = self.state();
         state.texts.push(String::from_utf8_lossy(command).into_owned());
-        state.applied = index;
+        state.applied = id.index;
         Ok(())
     }
 

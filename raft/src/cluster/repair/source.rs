@@ -10,9 +10,8 @@ use crate::{
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
-    node::{Consistency, Outcome, internals::checkpoint_index},
+    node::{Consistency, Export, Outcome, internals::checkpoint_index},
     protocol::{ReplicaSummary, Response},
-    repair::export_of,
     replica::{Replica, ServerContext},
     task::{block_on, timeout},
 };
@@ -89,7 +88,7 @@ impl RepairSource {
 
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {
-            export_of(stored)
+            Export::from(stored)
         } else {
             let export = replica.and_then(|replica| {
                 block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))

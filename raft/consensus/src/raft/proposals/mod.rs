@@ -105,6 +105,10 @@ impl Raft {
         if let Some(transfer) = leader.transfer.as_ref().filter(|transfer| transfer.is_closing) {
             return Err(ProposeError::TransferringLeadership { to: transfer.to });
         }
+        // A removed leader is about to step down, and its successor must have the whole log by then.
+        if leader.settling.is_some() && !self.membership.voters.contains(self.id) {
+            return Err(ProposeError::NoLeader);
+        }
         let uncommitted = leader.uncommitted_bytes;
         // One proposal is always accepted. Otherwise, a proposal above the limit would be refused for ever.
         if uncommitted > 0 && uncommitted + size > self.config.max_uncommitted_bytes {
@@ -230,7 +234,7 @@ impl Raft {
     /// The leader has appended these proposals of this node, from the index `first` on.
     pub(crate) fn on_propose_accepted(&mut self, sequences: Vec<u64>, first: LogIndex) {
         // The driver must learn the id of an entry before that is committed.
-        if first > self.log.committed() {
+        if first > self.log.committed().max(self.log.durable()) {
             let ids = (first.0..LogIndex::LAST.0).map(|index| EntryId::new(self.term.0, index));
             self.forwards.on_answers(sequences.into_iter().zip(ids.map(ForwardOutcome::Appended)), self.now);
         }

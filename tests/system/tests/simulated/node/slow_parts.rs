@@ -5,7 +5,7 @@ use std::io::Read;
 use bytes::Bytes;
 use quorate::{
     admin::ConditionKind,
-    consensus::{Storage as _, StorageWriter as _, WriteSnapshotFn},
+    consensus::{EntryId, Storage as _, StorageWriter as _, WriteSnapshotFn},
     node::{BoxError, Host, StateMachine},
 };
 

@@ -108,7 +108,7 @@ fn snapshot_on_demand_contains_all_that_was_applied_before_the_call() {
     simulate(|| {
         let nodes = Nodes::start_with(3, |nodes| nodes.options.compact_after_bytes = usize::MAX);
         nodes.apply(N2, "a");
-        let gate = nodes.journal(N2).snapshot_gate;
+        let gate = nodes.journal(N2).snapshot_gate.clone();
         gate.close();
         let first = nodes.handle(N2).snapshot();
         gate.wait_until_it_blocks();

@@ -104,3 +104,14 @@ fn peer_is_reported_as_down_once_and_only_after_its_connection_ends() {
         assert_eq!(down(), [[N2]; 2], "further attempts have failed meanwhile");
     });
 }
+
+#[test]
+fn replica_whose_id_names_another_server_is_refused() {
+    simulate(|| {
+        let one = Endpoint::new(1, defaults());
+        for (group, replica) in [(ORDERS, 1 << 32 | 7), (ORDERS, 107), (GroupId::DEFAULT, later(1))] {
+            let attached = one.transport.attach_group(group, NodeId(replica), Recorder::default());
+            assert!(attached.unwrap_err().to_string().contains("low 32 bits"), "{replica}");
+        }
+    });
+}
