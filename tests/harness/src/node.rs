@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_consensus::{
-    Config, Entries, Envelope, Forward, HardState, LogIndex, MemStorage, Membership, NodeId, RawNode, Read,
-    ReadOutcome, Ready, Snapshot, StateRole, Status, Storage, StorageWriter, Transfer, discard_logger,
+    Config, Entries, EntryKind, Envelope, Forward, HardState, LogIndex, MemStorage, Membership, NodeId,
+    RawNode, Read, ReadOutcome, Ready, ReadyError, Snapshot, StateRole, Status, Storage, StorageWriter,
+    Transfer, discard_logger,
 };
 use slog::Logger;
 
@@ -45,6 +46,10 @@ pub struct Node {
     pub order: [Task; 3],
     /// Whether the node calls [`RawNode::persisted_messages`], or leaves these messages to the next `Ready`.
     pub takes_persisted_messages: bool,
+    /// Whether a pipelined node reports only writes with `must_sync`.
+    pub reports_only_syncs: bool,
+    /// Whether a pipelined node reports only commands and restores as applied.
+    pub reports_only_commands: bool,
     raw: Option<RawNode>,
     disk: MemStorage,
     /// The hard state of the last write that had to be durable. A crash may lose everything after it.
@@ -88,6 +93,8 @@ impl Node {
             io_mode,
             order: [Task::Write, Task::Apply, Task::Read],
             takes_persisted_messages: true,
+            reports_only_syncs: false,
+            reports_only_commands: false,
             raw: None,
             disk,
             lives: 0,
@@ -216,29 +223,45 @@ impl Node {
     ///
     /// # Panics
     /// Panics if the core cannot read its log, if a write is refused, or if a read comes before its entries.
-    pub fn take_ready(&mut self, mut observe: impl FnMut(&Ready)) -> Option<Vec<Envelope>> {
-        let raw = self.raw.as_mut()?;
-        if !raw.has_ready() {
-            return None;
+    pub fn take_ready(&mut self, observe: impl FnMut(&Ready)) -> Option<Vec<Envelope>> {
+        self.try_take_ready(self.io_mode, observe).expect("the log can be read")
+    }
+
+    /// Does the same, and uses `io_mode` for this one `Ready`.
+    ///
+    /// # Errors
+    /// Returns the error of [`RawNode::ready`].
+    pub fn try_take_ready(
+        &mut self,
+        io_mode: IoMode,
+        mut observe: impl FnMut(&Ready),
+    ) -> Result<Option<Vec<Envelope>>, ReadyError> {
+        if !self.raw.as_ref().is_some_and(RawNode::has_ready) {
+            return Ok(None);
         }
-        let mut ready = raw.ready().expect("the log can be read");
+        let mut ready = self.raw().ready()?;
         observe(&ready);
         let mut sent = std::mem::take(&mut ready.messages);
         self.forwards.append(&mut ready.forwards);
         self.transfers.append(&mut ready.transfers);
-        if self.io_mode == IoMode::OnRequest {
+        if io_mode == IoMode::OnRequest {
             self.answer_reads(&ready, self.dispatched);
             self.queue_applies(&mut ready);
             self.raw().advance_append_async(&ready);
             self.writes.push_back(ready);
-            return Some(sent);
+            sent.extend(self.persisted_messages());
+            return Ok(Some(sent));
         }
+        // `advance` also reports the work of all earlier `Ready`s.
+        self.write_without_report(usize::MAX);
+        self.unreported_writes.clear();
+        self.apply_all();
         for task in self.order {
             match task {
                 Task::Write => self.write(&ready),
                 Task::Apply => {
                     self.queue_applies(&mut ready);
-                    while self.apply_next(usize::MAX).is_some() {}
+                    self.apply_all();
                 }
                 Task::Read => self.answer_reads(&ready, self.machine.index()),
             }
@@ -246,7 +269,7 @@ impl Node {
         self.written = ready.number;
         self.raw().advance(ready);
         sent.extend(self.persisted_messages());
-        Some(sent)
+        Ok(Some(sent))
     }
 
     /// Answers the reads from a state that has the entries up to `state`.
@@ -304,7 +327,9 @@ impl Node {
         for _ in 0..count {
             let Some(ready) = self.writes.pop_front() else { return };
             self.write(&ready);
-            self.unreported_writes.push_back(ready.number);
+            if ready.must_sync || !self.reports_only_syncs {
+                self.unreported_writes.push_back(ready.number);
+            }
         }
     }
 
@@ -338,7 +363,25 @@ impl Node {
     /// Executes the next job of the state machine, or its first `max_entries` entries, and does not tell the core
     /// yet.
     pub fn apply_without_report(&mut self, max_entries: usize) {
-        self.unreported_apply = self.apply_next(max_entries).or(self.unreported_apply);
+        match self.applies.pop_front() {
+            Some(Apply::Restore(snapshot)) => {
+                self.machine.restore(&snapshot);
+                self.unreported_apply = Some(snapshot.last.index);
+            }
+            Some(Apply::Entries(entries)) => {
+                for entry in entries.iter().take(max_entries) {
+                    self.machine.apply(entry);
+                    if entry.kind() == EntryKind::Normal || !self.reports_only_commands {
+                        self.unreported_apply = Some(entry.id.index);
+                    }
+                }
+                let next = self.machine.index().next();
+                if let Some(last) = entries.last_id().map(|id| id.index).filter(|last| *last >= next) {
+                    self.applies.push_front(Apply::Entries(entries.slice(next, last)));
+                }
+            }
+            None => {}
+        }
     }
 
     /// Tells the core how far the state machine has come.
@@ -348,18 +391,12 @@ impl Node {
         }
     }
 
-    fn apply_next(&mut self, max_entries: usize) -> Option<LogIndex> {
-        match self.applies.pop_front()? {
-            Apply::Restore(snapshot) => self.machine.restore(&snapshot),
-            Apply::Entries(entries) => {
-                entries.iter().take(max_entries).for_each(|entry| self.machine.apply(entry));
-                let next = self.machine.index().next();
-                if let Some(last) = entries.last_id().map(|id| id.index).filter(|last| *last >= next) {
-                    self.applies.push_front(Apply::Entries(entries.slice(next, last)));
-                }
-            }
+    /// Executes all jobs of the state machine, and leaves the report to `advance`.
+    fn apply_all(&mut self) {
+        while !self.applies.is_empty() {
+            self.apply_without_report(usize::MAX);
         }
-        Some(self.machine.index())
+        self.unreported_apply = None;
     }
 
     /// Returns how many jobs of the state machine are not finished.

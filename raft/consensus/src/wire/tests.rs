@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use super::{WireError, decode, encode};
 use crate::{
-    ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, LogIndex, MajorityConfig,
-    Membership, Message, NodeId, Proposal, Snapshot, Term, Transition,
+    ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, LogIndex,
+    MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition,
 };
 
 fn over_the_wire(envelope: &Envelope) -> Result<Envelope, WireError> {
@@ -35,8 +35,11 @@ pub(crate) fn change() -> impl Strategy<Value = ConfChange> {
         _ => ChangeStep::Remove(NodeId(node)),
     });
     let base = prop::option::of(membership().prop_map(Box::new));
-    (transition, prop::collection::vec(step, 0..4), bytes(), base)
-        .prop_map(|(transition, steps, context, base)| ConfChange { transition, steps, context, base })
+    let format =
+        prop::option::of(0..3_u64).prop_map(|id| id.map_or(ChangeFormat::V2, |id| ChangeFormat::V1 { id }));
+    (transition, prop::collection::vec(step, 0..4), bytes(), base, format).prop_map(
+        |(transition, steps, context, base, format)| ConfChange { transition, steps, context, base, format },
+    )
 }
 
 pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
@@ -129,6 +132,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(
             |(sequences, is_storage_full)| { Message::ProposeRefused { sequences, is_storage_full } }
         ),
+        (1_u64..).prop_map(|index| Message::SnapshotWanted { index: LogIndex(index) }),
         Just(Message::TransferRequest),
         Just(Message::TimeoutNow),
         bytes().prop_map(|token| Message::ReadIndex { token }),

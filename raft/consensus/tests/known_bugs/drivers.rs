@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use harness::{envelope, run_after};
+use harness::{add_learner, add_voter, envelope, remove, run_after};
 use quorate_consensus::{
     ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
     RawNode, ReadOutcome, Ready, ReadyError, StateRole, Storage as _, StorageError, StorageWriter as _,
@@ -47,7 +47,7 @@ impl Node {
     }
 
     fn compact(&mut self, keep: u64) {
-        let snapshot = self.raw.create_snapshot(self.state.clone()).unwrap().unwrap();
+        let snapshot = self.raw.create_snapshot(self.raw.applied(), self.state.clone()).unwrap().unwrap();
         self.storage.compact(snapshot, keep).unwrap();
     }
 
@@ -215,7 +215,7 @@ fn snapshot_of_the_leader_is_restored_after_it_is_written() {
     node.storage.write(&ready).unwrap();
     node.raw.advance_append_async(&ready);
     assert!(!node.raw.has_ready(), "the write is not reported yet");
-    assert_eq!(node.raw.create_snapshot("").unwrap(), None, "the state is older than the membership");
+    assert_eq!(node.raw.create_snapshot(LogIndex(1), "").unwrap(), None, "the leader's snapshot is later");
     node.raw.on_persist_ready(ready.number);
     node.run();
     assert_eq!(node.state, b"ab");
@@ -388,23 +388,39 @@ fn read_that_is_answered_at_once_sees_the_latest_write() {
 }
 
 #[test]
-fn snapshot_is_created_only_if_the_applied_index_is_known_and_new() {
+fn snapshot_is_created_only_if_its_entry_is_handed_out_and_new() {
     let mut cluster = Cluster::with_voters(&[1]);
-    assert_eq!(cluster.node(2).raw.create_snapshot("").unwrap(), None, "it does not know the members");
     let node = cluster.node(1);
     node.compact(0);
-    assert_eq!(node.raw.create_snapshot("").unwrap(), None, "nothing is new");
+    assert_eq!(node.raw.create_snapshot(LogIndex(1), "").unwrap(), None, "nothing is new");
     let old = node.storage.snapshot().unwrap().unwrap();
 
     node.raw.propose("a").unwrap();
+    let early = node.raw.create_snapshot(LogIndex(2), "a");
+    assert!(matches!(early, Err(ReadyError::Usage(UsageError::NotDispatched { .. }))), "{early:?}");
     node.run();
-    node.raw.propose("b").unwrap();
-    let ready = node.raw.ready().unwrap();
-    node.storage.write(&ready).unwrap();
-    node.raw.advance(ready);
-    let ready = node.raw.ready().unwrap();
-    assert_eq!(node.raw.create_snapshot("").unwrap(), None, "b may be applied or not");
-    node.raw.advance(ready);
     node.compact(0);
     assert!(matches!(node.storage.compact(old, 0), Err(StorageError::Compacted(_))));
+}
+
+#[test]
+fn snapshot_of_an_earlier_state_has_its_members_and_loses_no_later_command() {
+    let mut cluster = Cluster::with_voters(&[1]);
+    let mut states = Vec::new();
+    for (command, step) in [("a", add_voter(2)), ("b", add_learner(3)), ("c", remove(2))] {
+        let node = cluster.node(1);
+        states.push((node.raw.applied(), node.state.clone(), node.raw.membership().clone()));
+        node.raw.propose(command).unwrap();
+        cluster.change(step);
+    }
+    assert_eq!(cluster.node(3).raw.create_snapshot(LogIndex(1), "").unwrap(), None, "it knew no members");
+    let node = cluster.node(1);
+    for (index, state, membership) in states {
+        let snapshot = node.raw.create_snapshot(index, state).unwrap().unwrap();
+        assert_eq!(snapshot.membership, membership);
+        node.storage.compact(snapshot, 0).unwrap();
+        let mut restarted = Node::start(1, node.storage.clone(), LogIndex::ZERO);
+        restarted.run();
+        assert_eq!(restarted.state, b"abc");
+    }
 }

@@ -20,6 +20,8 @@ mod elections;
 mod leases;
 mod lost_disks;
 mod membership;
+mod migration;
+mod optional_reports;
 mod persistence;
 mod pipelined;
 mod reads;

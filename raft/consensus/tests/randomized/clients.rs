@@ -20,6 +20,8 @@ pub(crate) struct Clients {
     /// Never to be committed. An earlier leader may have appended them.
     superseded: BTreeSet<u64>,
     committed: BTreeSet<u64>,
+    /// These have their number as their context too.
+    with_context: BTreeSet<u64>,
     /// Where each proposal was seen in a log.
     seen: BTreeMap<u64, EntryId>,
 }
@@ -37,7 +39,11 @@ impl Clients {
         let command = |number: u64| -> Bytes {
             number.to_be_bytes().into_iter().chain(std::iter::repeat_n(0, padding)).collect()
         };
-        let first = if count == 1 {
+        let first = if count == 1 && self.next.is_multiple_of(7) {
+            self.with_context.insert(self.next);
+            let context = self.next.to_be_bytes().to_vec();
+            node.raw().propose_with_context(context, command(self.next)).map(Proposed::Appended)
+        } else if count == 1 {
             node.raw().propose(command(self.next))
         } else {
             let first = node.raw().propose_all(numbers.clone().map(command).collect());
@@ -69,7 +75,9 @@ impl Clients {
         ready.entries.iter().flat_map(|run| run.iter()).for_each(|entry| self.on_entry(entry));
         for number in ready.committed_entries.iter().flatten().filter_map(number_of) {
             assert!(!self.superseded.contains(&number), "proposal {number} was refused, and is committed");
-            self.committed.insert(number);
+            if self.committed.insert(number) && self.with_context.contains(&number) {
+                counts.count("commands committed with a context");
+            }
         }
         for forward in &ready.forwards {
             let Some(number) = self.forwarded.remove(&(node, forward.id)) else {
@@ -99,6 +107,9 @@ impl Clients {
     fn on_entry(&mut self, entry: &Entry) {
         let Some(number) = number_of(entry) else { return };
         assert!(!self.refused.contains(&number), "proposal {number} was refused, and is entry {}", entry.id);
+        if self.with_context.contains(&number) {
+            assert_eq!(entry.context().as_bytes(), number.to_be_bytes(), "{} has another context", entry.id);
+        }
         let first_seen = *self.seen.entry(number).or_insert(entry.id);
         assert_eq!(first_seen, entry.id, "proposal {number} was appended twice");
     }
@@ -117,6 +128,7 @@ impl World {
     /// A client proposes something at a node, or several things together. A refusal because of a transfer is true as long as one goes on.
     pub(crate) fn propose(&mut self, at: usize, padding: usize) -> Option<Proposed> {
         self.note(format_args!("{} propose", self.nodes[at].id()));
+        self.drivers[at].on_input();
         let count = if self.chance(10) { 3 } else { 1 };
         let proposed = self.clients.propose(&mut self.nodes[at], padding, count);
         if let Err(ProposeError::TransferringLeadership { to }) = proposed {

@@ -10,7 +10,7 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 80] = [
+    const ALL: [&str; 85] = [
         "elections",
         "leaders",
         "entries committed",
@@ -24,6 +24,11 @@ impl Counts {
         "reports of entries repeated or out of order",
         "acknowledgements left to the next Ready",
         "snapshots created by the core",
+        "snapshots of an earlier state",
+        "snapshots of an earlier membership",
+        "turns that end after one Ready",
+        "pipelined nodes that switch to advance",
+        "commands committed with a context",
         "restarts: empty, no snapshot",
         "restarts: empty, the core hands out the snapshot",
         "restarts: the driver restores the snapshot",

@@ -1,6 +1,6 @@
 //! One step of the fault phase: the scheduler's dice.
 
-use quorate_consensus::{LogIndex, NodeId, RawNode, SnapshotStatus};
+use quorate_consensus::{NodeId, RawNode, SnapshotStatus};
 use rand::Rng;
 
 use crate::{
@@ -62,6 +62,7 @@ impl World {
     fn node_acts(&mut self, at: usize) {
         const TURNS_MAX: usize = 1000;
         if self.runs(at) {
+            self.drivers[at].on_input();
             let turns = (0..TURNS_MAX).take_while(|_| self.process(at)).count();
             assert!(turns < TURNS_MAX, "{} always has a Ready: it would spin", self.nodes[at].id());
         }
@@ -116,18 +117,7 @@ impl World {
         if !self.runs(at) {
             return;
         }
-        let count = self.few();
-        self.nodes[at].write_without_report(count);
-        if self.reports_now() {
-            let count = if self.chance(80) { usize::MAX } else { 1 };
-            let sent = self.nodes[at].report_writes(count);
-            self.send(at, sent);
-        }
-        if self.chance(10) {
-            self.counts.count("reports of writes repeated or out of order");
-            let number = self.nodes[at].written().saturating_sub(self.random.random_range(0..4));
-            self.nodes[at].raw().on_persist_ready(number);
-        }
+        self.write_some(at);
         self.perhaps_act(at);
     }
 
@@ -144,33 +134,8 @@ impl World {
             self.counts.count("leaders that stepped down with a change to apply");
             self.call(at, "step down", RawNode::step_down);
         }
-        for _ in 0..self.few() {
-            let max_entries = if self.chance(80) { usize::MAX } else { 1 };
-            self.nodes[at].apply_without_report(max_entries);
-        }
-        if self.reports_now() {
-            self.nodes[at].report_applied();
-        }
-        if self.chance(10) {
-            self.counts.count("reports of entries repeated or out of order");
-            let index = self.nodes[at].machine.index().0.saturating_sub(self.random.random_range(0..4));
-            self.nodes[at].raw().advance_apply_to(LogIndex(index));
-        }
+        self.apply_some(at);
         self.perhaps_act(at);
-    }
-
-    /// How many jobs a disk or a state machine executes together.
-    fn few(&mut self) -> usize {
-        if self.chance(80) { 1 } else { self.dice(4) }
-    }
-
-    /// Decides whether to report a finished write or apply to the core now. If not, other calls may come first.
-    fn reports_now(&mut self) -> bool {
-        let is_late = self.chance(self.conditions.late_reports);
-        if is_late {
-            self.counts.count("reports delayed");
-        }
-        !is_late
     }
 
     /// Where disks are quick, one that has something to do; else any.
@@ -209,6 +174,7 @@ impl World {
             self.counts.count("crashes in a joint configuration");
         }
         self.nodes[at].crash();
+        self.drivers[at].encoding = None;
         self.standstill[at] = 0;
         self.clients.forget(id);
         self.reads.forget(id);
@@ -277,12 +243,16 @@ impl World {
 
     /// What a transport says is a hint; it may be wrong.
     fn transport_hints(&mut self, at: usize) {
-        let (about, arrived) = (self.any_node(), self.chance(50));
+        if !self.drivers[at].reports_transport {
+            return;
+        }
+        let about = self.any_node();
         let about = self.nodes[about].id();
         if self.chance(50) {
             self.call(at, "unreachable", |raw| raw.report_unreachable(about));
         } else {
-            let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            let status =
+                [SnapshotStatus::Finish, SnapshotStatus::Failure, SnapshotStatus::InProgress][self.dice(3)];
             self.call(at, "snapshot", |raw| raw.report_snapshot(about, status));
         }
     }

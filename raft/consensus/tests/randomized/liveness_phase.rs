@@ -65,7 +65,11 @@ impl World {
             self.deliver_everything();
         }
         let Status { last_index, hard_state, .. } = self.nodes[at].status();
-        (0..3).for_each(|_| self.calm_tick());
+        // A loop that takes one `Ready` in each turn may need a tick for each append.
+        let ticks = if self.drivers.iter().any(|driver| driver.turn.is_some()) { 100 } else { 3 };
+        for _ in 0..ticks {
+            self.calm_tick();
+        }
         // A node that was cut off may still have a newer term, and depose the leader.
         if self.nodes[at].leads() && self.nodes[at].status().hard_state.term == hard_state.term {
             for Status { id, last_index: held, .. } in self.members().map(Node::status) {
@@ -152,6 +156,7 @@ impl World {
 
     fn tick(&mut self, at: usize) {
         if self.nodes[at].is_up() {
+            self.drivers[at].on_input();
             RawNode::tick(self.nodes[at].raw());
         }
     }
@@ -162,8 +167,8 @@ impl World {
             if !self.nodes[at].is_up() || (!acted && !self.nodes[at].is_busy()) {
                 return;
             }
-            self.finish_write(at);
-            self.nodes[at].finish_apply();
+            self.write_some(at);
+            self.apply_some(at);
         }
         panic!("{} always has something to do", self.nodes[at].id());
     }

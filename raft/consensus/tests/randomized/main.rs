@@ -5,6 +5,7 @@
 //! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
 //! It also decides the order of the calls that `docs/design.md` leaves to the driver: how many writes and entries are
 //! finished together, how late and how often they are reported, and in which order the parts of a `Ready` are handled.
+//! `drivers.rs` has the ways to drive a node, which stay in use after the faults have ended.
 //! `restarts.rs` has the ways in which a node takes snapshots and starts again.
 //! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
 //! Each call to a node is also compared with `specification/`, and checked against the limits in `limits.rs`.
@@ -24,6 +25,7 @@
 mod clients;
 mod clocks;
 mod counts;
+mod drivers;
 mod fault_phase;
 mod leader_transfers;
 mod limits;

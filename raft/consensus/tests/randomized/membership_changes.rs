@@ -1,6 +1,6 @@
 //! The operator who changes the membership, at any time and in any way that is allowed.
 
-use quorate_consensus::{ChangeStep, ConfChange, ConfChangeError, StateRole, Transition};
+use quorate_consensus::{ChangeFormat, ChangeStep, ConfChange, ConfChangeError, StateRole, Transition};
 use rand::Rng;
 
 use crate::world::World;
@@ -24,7 +24,9 @@ impl World {
         let transitions = [Transition::Auto, Transition::Implicit, Transition::Explicit];
         let transition = if self.chance(60) { Transition::Auto } else { transitions[self.dice(3)] };
         let count = if self.chance(50) { 1 } else { self.dice(3) + 1 };
-        ConfChange::of((0..count).map(|_| self.draw_step()).collect::<Vec<_>>(), transition)
+        let steps: Vec<_> = (0..count).map(|_| self.draw_step()).collect();
+        let format = [ChangeFormat::default(), ChangeFormat::V1 { id: 7 }, ChangeFormat::V2][self.dice(3)];
+        ConfChange { format, ..ConfChange::of(steps, transition) }
     }
 
     fn draw_step(&mut self) -> ChangeStep {
@@ -41,7 +43,10 @@ impl World {
     pub(crate) fn propose_change(&mut self, at: usize, change: &ConfChange) -> bool {
         let status = self.nodes[at].status();
         self.note(format_args!("{} change {change:?}", status.id));
-        let Err(error) = self.nodes[at].raw().propose_conf_change(change) else { return true };
+        let context = if self.chance(30) { "context" } else { "" };
+        let Err(error) = self.nodes[at].raw().propose_conf_change_with_context(context, change) else {
+            return true;
+        };
         let (is_true, what) = match &error {
             ConfChangeError::NotLeader { leader } => {
                 (status.role != StateRole::Leader && *leader == status.leader, "changes refused: not leader")

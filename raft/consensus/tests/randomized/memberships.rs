@@ -136,6 +136,15 @@ impl Memberships {
         self.delivered.entry(node).or_default().push(last);
     }
 
+    /// A node creates no snapshot at `index` only if it has a later one, or does not know the members.
+    pub(crate) fn check_snapshot_refused(&self, node: &Node, index: LogIndex) {
+        let id = node.id();
+        let delivered = self.delivered.get(&id).into_iter().flatten();
+        let latest = delivered.copied().fold(node.snapshot_index(), LogIndex::max);
+        let knows_none = self.is_uninitialized(id) && self.position(index) == 0;
+        assert!(index <= latest || knows_none, "{id} creates no snapshot at {index}");
+    }
+
     /// A node starts again: what is committed, and not known to be there, is found again.
     pub(crate) fn on_restart(&mut self, node: &Node, counts: &mut Counts) {
         let (id, snapshot) = (node.id(), node.snapshot_index());

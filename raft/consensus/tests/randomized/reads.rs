@@ -95,6 +95,7 @@ impl World {
         let committed = self.oracle.committed_anywhere();
         self.reads.begin(&mut self.nodes[at], by_lease, committed);
         if by_lease {
+            self.drivers[at].on_input();
             self.process(at);
         }
         self.perhaps_act(at);

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use harness::Machine;
-use quorate_consensus::Storage;
+use quorate_consensus::{Snapshot, Storage, StorageWriter};
 use rand::Rng;
 
 use crate::world::{World, add_tracers};
@@ -17,18 +17,41 @@ impl World {
         let keep = if self.chance(30) { 0 } else { self.random.random_range(1..10) };
         let (saves, compacts) = (self.chance(30), self.chance(self.conditions.compactions));
         self.note(format_args!("{} saves: {saves}, compacts: {compacts}", self.nodes[at].id()));
-        let node = &mut self.nodes[at];
-        if let Some(snapshot) = node.raw().create_snapshot(Vec::new()).unwrap() {
-            self.counts.count("snapshots created by the core");
-            assert_eq!(snapshot.last, node.machine.last(), "{} labels its state wrongly", node.id());
-            self.oracle.check_snapshot(&snapshot);
-        }
+        let state = self.nodes[at].machine.clone();
         if saves {
-            self.checkpoints[at] = node.machine.clone();
+            self.checkpoints[at] = state.clone();
         }
-        if compacts {
-            node.compact(keep);
+        let state = match self.drivers[at].encoding.replace(state.clone()) {
+            Some(earlier) if self.chance(40) => earlier,
+            _ => state,
+        };
+        if let Some(snapshot) = self.create_snapshot(at, &state)
+            && compacts
+        {
+            self.nodes[at].disk().clone().compact(snapshot, keep).unwrap();
+            if self.drivers[at].releases_entries {
+                self.nodes[at].raw().release_entries(state.index());
+            }
         }
+    }
+
+    /// Asks the core for a snapshot of `state`, and checks the answer.
+    fn create_snapshot(&mut self, at: usize, state: &Machine) -> Option<Snapshot> {
+        let node = &mut self.nodes[at];
+        let Some(snapshot) = node.raw().create_snapshot(state.index(), state.to_bytes()).unwrap() else {
+            self.oracle.memberships.check_snapshot_refused(node, state.index());
+            return None;
+        };
+        assert_eq!(snapshot.last, state.last(), "{} labels its state wrongly", node.id());
+        self.oracle.check_snapshot(&snapshot);
+        self.counts.count("snapshots created by the core");
+        if state.index() < node.machine.index() {
+            self.counts.count("snapshots of an earlier state");
+        }
+        if snapshot.membership != *node.raw().membership() {
+            self.counts.count("snapshots of an earlier membership");
+        }
+        Some(snapshot)
     }
 
     /// A process starts again, with more or less of the state that it had.

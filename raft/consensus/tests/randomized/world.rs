@@ -4,13 +4,14 @@ use std::fmt::Display;
 
 use harness::{IoMode, Machine, Network, Node};
 use quorate_consensus::{Envelope, MemStorage, Membership, Message, NodeId, StepError};
-use rand::{Rng, SeedableRng, seq::SliceRandom};
+use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
 
 use crate::{
     clients::Clients,
     clocks::Clocks,
     counts::Counts,
+    drivers::Driver,
     leader_transfers::LeaderTransfers,
     limits::Limits,
     memberships::Memberships,
@@ -30,6 +31,7 @@ pub(crate) struct World {
     /// Of all nodes.
     election_ticks: u32,
     pub(crate) nodes: Vec<Node>,
+    pub(crate) drivers: Vec<Driver>,
     /// The state that each node's state machine has last saved.
     pub(crate) checkpoints: Vec<Machine>,
     /// How many more steps each node's process stands still.
@@ -69,7 +71,7 @@ impl World {
         let known = membership.members().chain(bootstrap.spares.iter().copied());
         let known = known.map(|id| (id, membership.clone()));
         let unknown = bootstrap.uninitialized.iter().map(|id| (*id, Membership::default()));
-        let nodes: Vec<_> = known
+        let mut nodes: Vec<_> = known
             .chain(unknown)
             .map(|(id, membership)| {
                 let mut config = shared.clone();
@@ -80,8 +82,6 @@ impl World {
                 let is_at_once = random.random_bool(f64::from(are_at_once) / 2.0);
                 let io_mode = if is_at_once { IoMode::AtOnce } else { IoMode::OnRequest };
                 let mut node = Node::new(config, MemStorage::with_membership(membership), io_mode);
-                node.order.shuffle(&mut random);
-                node.takes_persisted_messages = random.random_bool(0.5);
                 add_tracers(&mut node);
                 node
             })
@@ -89,6 +89,7 @@ impl World {
         let bound = profile.has_leases.then_some(shared.election_ticks);
         let conditions = NetworkConditions::draw(&mut random);
         Self {
+            drivers: Driver::draw_all(&mut nodes, &mut random),
             clocks: Clocks::draw(&mut random, nodes.len(), bound),
             random,
             profile,
@@ -148,13 +149,14 @@ impl World {
             return;
         }
         self.note(&message);
+        self.drivers[at].on_input();
         if let Message::SnapshotRequest { snapshot } = &message.message {
             self.oracle.memberships.on_snapshot_delivered(message.to, snapshot.last.index);
         }
         let (text, from) = (message.to_string(), message.from);
         match self.nodes[at].raw().step(message) {
             Ok(()) => {}
-            Err(StepError::BeyondLastTerm { .. }) if from == STRANGER => {}
+            Err(StepError::BeyondLastTerm { .. } | StepError::OtherCluster { .. }) if from == STRANGER => {}
             Err(StepError::SecondLeader { leader, .. }) if from == STRANGER || leader == STRANGER => {
                 self.counts.count("second leaders refused");
             }
@@ -168,10 +170,11 @@ impl World {
             // Before it goes on: what it was elected by may soon be no longer in effect.
             self.oracle.check_node(&self.nodes[at], &mut self.counts);
         }
+        let Some(io_mode) = self.next_io_mode(at) else { return false };
         let (id, disk) = (self.nodes[at].id(), self.nodes[at].disk().clone());
         let mut checked = 0;
         let Self { oracle, clients, reads, leader_transfers, counts, .. } = self;
-        let sent = self.nodes[at].take_ready(|ready| {
+        let sent = self.nodes[at].try_take_ready(io_mode, |ready| {
             oracle.on_ready(id, ready, counts);
             // A driver may send these before it writes.
             ready.messages.iter().for_each(|message| oracle.on_sent(message, &disk, counts));
@@ -181,7 +184,7 @@ impl World {
             leader_transfers.on_ready(id, ready, counts);
         });
         self.oracle.check_durability(&self.nodes);
-        let Some(mut sent) = sent else {
+        let Some(mut sent) = sent.unwrap() else {
             if self.nodes[at].leads() {
                 self.leader_transfers.check_at_rest(&self.nodes[at], self.election_ticks);
             }
@@ -191,12 +194,6 @@ impl World {
         self.network.send(sent.drain(..checked).filter(|message| message.to != STRANGER));
         self.send(at, sent);
         true
-    }
-
-    /// Finishes a node's oldest write, and sends what waited for it.
-    pub(crate) fn finish_write(&mut self, at: usize) {
-        let sent = self.nodes[at].finish_write();
-        self.send(at, sent);
     }
 
     pub(crate) fn send(&mut self, at: usize, messages: Vec<Envelope>) {

@@ -29,10 +29,10 @@ fn any_change() -> impl Strategy<Value = ConfChange> {
     let steps = prop::collection::vec(any_step(), 0..4);
     let context = prop::collection::vec(any::<u8>(), 0..4);
     (transition, steps, context).prop_map(|(transition, steps, context)| ConfChange {
-        base: None,
         transition,
         steps,
         context: Bytes::from(context),
+        ..ConfChange::default()
     })
 }
 
@@ -145,8 +145,10 @@ proptest! {
     }
 
     #[test]
-    fn change_round_trips_through_its_encoding(change in any_change()) {
-        prop_assert_eq!(ConfChange::from_data(&change.to_data()), Some(change));
+    fn change_round_trips_through_its_encoding(change in crate::wire::tests::change()) {
+        // Only a single step has a choice of formats.
+        let format = if change.single_step().is_some() { change.format } else { ChangeFormat::default() };
+        prop_assert_eq!(ConfChange::from_data(&change.to_data()), Some(ConfChange { format, ..change }));
     }
 
     #[test]
@@ -173,7 +175,18 @@ fn step_for_node_0_is_refused_or_ignored_if_committed() {
         ConfChange::of([ChangeStep::Remove(NodeId(0)), ChangeStep::AddVoter(NodeId(2))], transition)
     };
     assert_eq!(membership.after(&change(Transition::Auto)), Err(ChangeError::ZeroId));
-    let next = membership.after_committed(&change(Transition::Explicit)).unwrap();
+    let entry = Entry::command(crate::EntryId::new(1, 1), change(Transition::Explicit).to_data());
+    let next = membership.after_committed(&entry).unwrap().result.unwrap();
     assert_eq!(next.voters.incoming.nodes(), [NodeId(1), NodeId(2)]);
     assert_eq!(next.voters.outgoing.nodes(), [NodeId(1)]);
+}
+
+#[test]
+fn second_encoding_of_a_change_is_refused() {
+    let single = ConfChange::single(ChangeStep::AddVoter(NodeId(2))).to_data();
+    let with_default_id = [&[SINGLE_WITH_ID][..], &[0; 8], &single[1..]].concat();
+    let without_step = vec![SINGLE_V2, 0, 0, 0, 0];
+    for data in [with_default_id, without_step] {
+        assert_eq!(ConfChange::from_data(&data.into()), None);
+    }
 }

@@ -1,7 +1,7 @@
 //! Nodes that join a cluster without knowing its initial members, as they do in programs that use raft-rs.
 
 use harness::{Cluster, IoMode, Node, add_learner, add_voter, remove};
-use quorate_consensus::{Config, MemStorage, NodeId};
+use quorate_consensus::{Config, MemStorage, NodeId, ReadyError, StepError, UsageError};
 
 const ELECTION: u32 = 10;
 
@@ -28,10 +28,11 @@ fn nodes_that_join_with_empty_storage_survive_the_loss_of_the_first() {
 }
 
 /// The log decides who the members are, even if a new node was given other voters than the initial ones.
+/// These voters cannot elect a leader without a member of the cluster.
 #[test]
 fn joining_node_with_wrong_initial_voters_learns_them_from_the_log() {
     let mut cluster = Cluster::with_spares(2, 2);
-    let storage = MemStorage::with_voters([3, 4, 5].map(NodeId));
+    let storage = MemStorage::with_voters([1, 2, 5].map(NodeId));
     *cluster.node(4) = Node::new(Config::new(NodeId(4), 4), storage, IoMode::AtOnce);
     cluster.elect(1);
     for step in [add_voter(3), remove(2), add_learner(4)] {
@@ -40,4 +41,79 @@ fn joining_node_with_wrong_initial_voters_learns_them_from_the_log() {
     assert_eq!(cluster.membership(4), "voters=[n1 n3] learners=[n4]");
     cluster.change_by(1, add_voter(2));
     assert_eq!(cluster.membership(4), cluster.membership(1));
+}
+
+/// Returns a cluster in which n1 has taken a command, and n2 was created with `voters`.
+fn with_joiner(voters: &[u64]) -> Cluster {
+    let mut cluster = Cluster::with_spares(1, 1);
+    let storage = MemStorage::with_voters(voters.iter().copied().map(NodeId));
+    *cluster.node(2) = Node::new(Config::new(NodeId(2), 2), storage, IoMode::AtOnce);
+    cluster.elect(1);
+    cluster.propose(1, "ours");
+    cluster
+}
+
+#[test]
+fn joining_node_that_has_elected_itself_refuses_the_leader() {
+    // A restart raises a term, so the leader's term is later, earlier, and the same.
+    for (restarted, has_snapshot) in [(Some(1), false), (Some(1), true), (Some(2), false), (None, false)] {
+        let mut cluster = with_joiner(&[2]);
+        cluster.elect(2);
+        cluster.propose(2, "its own");
+        if has_snapshot {
+            cluster.compact(2);
+        }
+        if let Some(id) = restarted {
+            cluster.restart(id);
+            cluster.elect(id);
+        }
+        cluster.change_by(1, add_learner(2));
+        assert!(matches!(cluster.refused[..], [StepError::OtherCluster { from: NodeId(1) }, ..]));
+        assert_eq!(cluster.progress(1, 2).matched.0, 0);
+    }
+}
+
+#[test]
+fn joining_node_whose_voters_could_elect_a_leader_stops_at_the_first_change() {
+    for voters in [&[2][..], &[2, 3], &[1, 2, 3]] {
+        let mut cluster = with_joiner(voters);
+        let change = cluster.change(1, [add_learner(2)]);
+        let error = loop {
+            cluster.deliver(|sent| sent.to == NodeId(1));
+            for sent in cluster.network.take(|_| true) {
+                cluster.node(2).raw().step(sent).unwrap();
+            }
+            match cluster.node(2).try_take_ready(IoMode::AtOnce, |_| {}) {
+                Ok(sent) => cluster.network.send(sent.expect("it stops before it has caught up")),
+                Err(error) => break error,
+            }
+        };
+        assert!(matches!(error, ReadyError::Usage(UsageError::OtherCluster { id }) if id == change));
+    }
+}
+
+#[test]
+fn single_voter_does_not_take_a_leader_of_its_own_cluster_for_a_stranger() {
+    let mut cluster = Cluster::with_spares(1, 2);
+    cluster.elect(1);
+    cluster.change(1, [add_voter(2), add_voter(3)]);
+    cluster.settle();
+    cluster.succeed(1, 2);
+    cluster.heal();
+    cluster.tick(2, 1);
+    let heartbeat = cluster.network.take(|sent| sent.to == NodeId(1)).remove(0);
+
+    // After a restart, n1 is the only voter until it has handed out the changes again.
+    cluster.restart(1);
+    assert_eq!(cluster.membership(1), "voters=[n1]");
+    cluster.step(heartbeat.clone());
+    cluster.pass(2);
+    assert!(cluster.refused.is_empty(), "{:?}", cluster.refused);
+
+    // Now it really is the only one, and a message of the former leader comes late.
+    cluster.change(2, [remove(2), remove(3)]);
+    cluster.settle();
+    assert!(cluster.leads(1));
+    cluster.step(heartbeat);
+    assert!(cluster.refused.is_empty(), "{:?}", cluster.refused);
 }

@@ -38,10 +38,10 @@ fn e5_leader_that_steps_down_before_it_could_leave() {
     cluster.hold_writes(1);
     cluster.change(1, [add_voter(4), remove(3)]);
     cluster.settle();
-    cluster.finish_write(1);
     assert_eq!(cluster.committed(1), 2);
     cluster.on(1, RawNode::step_down);
     cluster.finish_writes(1);
+    assert_eq!(cluster.changes(1), [2], "it has not begun to leave");
     assert_eq!(cluster.membership(1), "voters=[n1 n2 n4] outgoing=[n1 n2 n3] auto_leave");
     for _ in 0..40 {
         cluster.pass(1);

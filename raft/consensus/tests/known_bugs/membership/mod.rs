@@ -66,11 +66,11 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
     for node in [4, 5] {
         cluster.change(1, [add_voter(node)]);
         cluster.settle();
-        (0..5).for_each(|_| cluster.finish_write(3));
-        cluster.settle();
     }
     assert_eq!(cluster.membership(2), "voters=[n1 n2 n3 n4 n5]");
-    assert_eq!((cluster.status(3).applied, cluster.last_on_disk(3)), (LogIndex(1), EntryId::new(1, 5)));
+    // n3 knows that both changes are committed. It cannot apply them, because they are not on its disk yet.
+    assert_eq!(cluster.committed(3), 4);
+    assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
 
     // In the membership of n3, n1 and n3 are two of three voters. In that of n2, n4 and n5, they are two of five.
     cluster.crash(1);
@@ -78,7 +78,6 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
     cluster.partition(&[&[1, 3], &[2, 4, 5]]);
     [2, 3, 4, 5].into_iter().for_each(|id| cluster.on(id, RawNode::forget_leader));
     cluster.step(envelope(1, 3, 1, Message::TimeoutNow));
-    (0..5).for_each(|_| cluster.finish_write(3));
     cluster.settle();
     assert_eq!((cluster.role(3), cluster.term(3)), (StateRole::Follower, 1));
     assert!(matches!(cluster.on(3, RawNode::campaign), Err(CampaignError::UnappliedChange)));
@@ -106,7 +105,6 @@ fn e3_second_change_waits_until_the_first_is_applied() {
     let in_flight = Err(ConfChangeError::InFlight { index: LogIndex(2), applied: LogIndex(1) });
     assert_eq!(cluster.try_change(1, &single(add_voter(5))), in_flight);
     cluster.settle();
-    cluster.finish_write(1);
     assert_eq!(cluster.committed(1), 2);
     assert_eq!(cluster.try_change(1, &single(add_voter(5))), in_flight, "committed is not enough");
     cluster.finish_writes(1);
@@ -385,4 +383,18 @@ fn e20_new_leader_finds_a_change_in_its_log() {
     cluster.pass(5);
     assert_eq!(cluster.membership(2), "voters=[n1 n2 n3 n4]");
     cluster.change(2, [add_voter(5)]);
+}
+
+#[test]
+fn leader_that_loses_its_vote_hands_over_without_an_election_timeout() {
+    for steps in [vec![remove(1)], vec![add_learner(1)], vec![remove(1), add_learner(2)]] {
+        for unreachable in 3..=5 {
+            let mut cluster = Cluster::of(5);
+            cluster.elect(1);
+            cluster.isolate(unreachable);
+            cluster.change(1, steps.clone());
+            cluster.settle();
+            assert!(matches!(cluster.leader(), Some(2..)), "{steps:?} without n{unreachable}");
+        }
+    }
 }

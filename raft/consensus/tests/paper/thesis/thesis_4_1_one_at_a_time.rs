@@ -158,9 +158,6 @@ fn node_with_an_unapplied_change_does_not_campaign() {
     cluster.hold_writes(2);
     cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(4)))).unwrap();
     cluster.settle();
-    cluster.finish_write(2);
-    cluster.settle();
-    cluster.finish_write(2);
     assert_eq!((cluster.committed(2), cluster.status(2).applied), (2, LogIndex(1)));
     let refused = cluster.on(2, RawNode::campaign);
     assert!(matches!(refused, Err(quorate_consensus::CampaignError::UnappliedChange)), "{refused:?}");

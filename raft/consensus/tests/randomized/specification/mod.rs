@@ -26,6 +26,7 @@
 //! 8. **Refused votes teach the commit index.** Without that, two servers that need each other's votes could wait for ever.
 //! 9. **The leader's own copy counts when it is durable** (thesis §10.2.1). The text has the leader acknowledge its own entries at once.
 //! 10. **A second leader of a term is refused.** Only a stray message can cause one. The text has no such messages.
+//!     The same goes for a later leader of a single voter that has voted for itself.
 //! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint configurations, which its text leaves out.
 //! 12. **The answer to a read tells the commit index**, as a heartbeat does. The text has no reads.
 //! 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In the text, all servers know it.

@@ -59,6 +59,8 @@ impl SpecificationTracer {
 
     fn follow(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId) -> Result<(), String> {
         match call {
+            Call::Step { envelope, is_valid: false }
+                if envelope.message.shows_leader() && self.is_alone() => {}
             Call::Step { envelope, .. } => self.receive(envelope, node)?,
             Call::Change(change) => {
                 let server = &mut self.server;
@@ -79,6 +81,13 @@ impl SpecificationTracer {
         self.move_by_itself(node, last)?;
         self.leader = node.leader();
         self.compare(node, last)
+    }
+
+    /// Whether the server is the only voter, and has voted for itself: amendment 10.
+    fn is_alone(&self) -> bool {
+        let server = &self.server;
+        server.voted_for == Some(server.id)
+            && membership::voters(&server.config).iter().all(|voter| *voter == server.id)
     }
 
     /// `Receive`.
