@@ -4,9 +4,9 @@ use bytes::Bytes;
 use quorate::{
     NodeId,
     consensus::{
-        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-        MajorityConfig, MemStorage, Membership, Message, Proposal, Snapshot, Status, Storage, Term,
-        Transition,
+        ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope,
+        ForwardId, LogIndex, MajorityConfig, MemStorage, Membership, Message, Proposal, Snapshot, Status,
+        Storage, Term, Transition,
     },
 };
 
@@ -108,6 +108,7 @@ impl Known {
             20 => Message::TransferRequest,
             21 => Message::TimeoutNow,
             22 => Message::ReadIndex { token: choices.bytes(9) },
+            23 => Message::SnapshotWanted { index: self.index(choices).max(LogIndex(1)) },
             _ => Message::ReadIndexResponse { token: choices.bytes(9), index: self.index(choices) },
         }
     }
@@ -235,7 +236,13 @@ pub(crate) fn change(choices: &mut Choices<'_>) -> ConfChange {
             _ => ChangeStep::Remove(node),
         }
     });
-    ConfChange::of(steps.collect::<Vec<_>>(), transition)
+    let mut change = ConfChange::of(steps.collect::<Vec<_>>(), transition);
+    if count == 1 && transition == Transition::Auto {
+        change.format =
+            choices.of_these(&[ChangeFormat::default(), ChangeFormat::V1 { id: 7 }, ChangeFormat::V2]);
+        change.base = choices.coin().then(|| Box::new(Membership::of_voters([NodeId(1 + choices.below(5))])));
+    }
+    change
 }
 
 /// Returns a membership. It is usually a valid one.

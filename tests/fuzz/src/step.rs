@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quorate::{
     NodeId,
-    consensus::{Envelope, LogIndex, MemStorage, Message, Ready, ReadyError, Status, Storage, Term},
+    consensus::{
+        Envelope, LogIndex, MemStorage, Message, NewError, RawNode, Ready, ReadyError, Status, Storage, Term,
+        UsageError, discard_logger,
+    },
 };
 
 use super::{
@@ -91,7 +94,9 @@ impl World {
             Drive::Restart { keeps_machine } => {
                 self.node.crash();
                 self.is_misused = false;
-                if keeps_machine {
+                if self.has_unreadable_change() {
+                    self.replace_node();
+                } else if keeps_machine {
                     self.node.restart_with_machine();
                 } else {
                     self.node.restart();
@@ -99,6 +104,19 @@ impl World {
                 self.before = self.node.status();
             }
         }
+    }
+
+    fn has_unreadable_change(&self) -> bool {
+        let started = RawNode::new(self.node.config().clone(), self.node.disk().clone(), discard_logger());
+        matches!(started, Err(NewError::Usage(UsageError::UnreadableChange { .. })))
+    }
+
+    /// Goes on with a new node, after a false change of membership from a leader has stopped this one.
+    fn replace_node(&mut self) {
+        self.node.wipe();
+        self.node.restart();
+        self.votes.clear();
+        self.before = self.node.status();
     }
 
     fn misuse(&mut self, mistake: u64) {
@@ -120,8 +138,14 @@ impl World {
     fn take_readys(&mut self) {
         for _ in 0..TURNS_MAX {
             let disk = self.node.disk().clone();
-            let Some(sent) = self.node.take_ready(|ready| check_ready(ready, &disk)) else { return };
-            self.leave(sent);
+            match self.node.try_take_ready(self.node.io_mode(), |ready| check_ready(ready, &disk)) {
+                Ok(Some(sent)) => self.leave(sent),
+                Ok(None) => return,
+                Err(ReadyError::Usage(
+                    UsageError::UnreadableChange { .. } | UsageError::OtherCluster { .. },
+                )) => self.replace_node(),
+                Err(error) => panic!("the disk and the driver are correct: {error}"),
+            }
         }
         panic!("it would spin");
     }
