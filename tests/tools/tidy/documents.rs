@@ -156,7 +156,10 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
     let unindented =
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
     let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
-    let files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs"))));
+    let mut files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs")))).to_vec();
+    for file in ["service", "state", "transport"] {
+        files.push(unindented(&read(format!("examples/own_transport/{file}.rs"))));
+    }
     let page = read("docs/guide/raw_node.md") + &read("docs/guide/nodes.md");
     let excerpts: Vec<_> =
         page.split("```rust,ignore\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();

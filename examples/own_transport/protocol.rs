@@ -1,0 +1,74 @@
+//! What clients and peers send. A connection begins with one request and its reply, each in a frame.
+
+use std::{
+    io::{Read, Write},
+    os::unix::net::UnixStream,
+    path::PathBuf,
+    time::Duration,
+};
+
+use quorate_node::{
+    consensus::{Bytes, NodeId},
+    typed::{decode, encode},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::Result;
+
+pub(crate) const MAX_FRAME_BYTES: usize = 16 << 20;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Member {
+    pub(crate) id: NodeId,
+    pub(crate) address: PathBuf,
+    /// The random number of its log. It is another one after the node has lost its disk.
+    pub(crate) incarnation: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Asks for a number. A client counts its requests from 1, and repeats each until it has the reply.
+    Next { client: u64, sequence: u64 },
+    /// Asks for the last number that was given out.
+    Last,
+    /// Asks for the id of the leader.
+    Leader,
+    /// Has the node compact its log. The reply is the index of the snapshot.
+    Snapshot,
+    /// Asks the leader to make this node a voter.
+    Join(Member),
+    /// Introduces a peer. After the reply, it sends its Raft messages over this connection.
+    Hello(Member),
+}
+
+pub(crate) type Reply = Result<u64, String>;
+
+impl Member {
+    /// Sends a request to this member. Returns its reply and the connection.
+    pub(crate) fn call(&self, request: &Request) -> Result<(u64, UnixStream)> {
+        let stream = UnixStream::connect(&self.address)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        write_frame(&stream, &encode(request)?)?;
+        let reply: Reply = decode(&read_frame(&stream)?)?;
+        Ok((reply?, stream))
+    }
+}
+
+pub(crate) fn write_frame(mut stream: &UnixStream, bytes: &[u8]) -> Result {
+    stream.write_all(&u32::try_from(bytes.len())?.to_be_bytes())?;
+    Ok(stream.write_all(bytes)?)
+}
+
+pub(crate) fn read_frame(mut stream: &UnixStream) -> Result<Bytes> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_FRAME_BYTES {
+        return Err("the frame is too large".into());
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes)?;
+    Ok(bytes.into())
+}

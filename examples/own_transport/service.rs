@@ -1,0 +1,86 @@
+//! One process of the service: it starts a node, and answers clients and peers on one socket.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::net::{UnixListener, UnixStream},
+    path::Path,
+    sync::Arc,
+    thread,
+};
+
+use quorate_log::{DiskLog, DiskOptions};
+use quorate_node::{
+    GroupId, Handle, Node, Options,
+    consensus::{Config, Membership},
+    logging,
+    typed::{decode, encode},
+};
+
+use crate::{
+    Result,
+    protocol::{Member, Reply, Request, TIMEOUT, read_frame, write_frame},
+    state::{Command, Numbers, State},
+    transport::{Network, UnixTransport},
+};
+
+pub(crate) fn open_log(directory: &Path) -> Result<DiskLog> {
+    let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
+    Ok(DiskLog::open(directory, options, logging::to_stderr(logging::Level::Error))?)
+}
+
+/// Starts a new or an old node. `founders` are the members with which the cluster began.
+pub(crate) fn start(log: &DiskLog, own: &Member, founders: &[Member]) -> Result<Node<Numbers>> {
+    // A killed process leaves its socket behind. Nobody uses it, because we hold the log's lock.
+    drop(fs::remove_file(&own.address));
+    let listener = UnixListener::bind(&own.address)?;
+    let network = Arc::new(Network::new(own.clone(), founders));
+    let numbers = Numbers { state: State::default(), network: Arc::clone(&network) };
+    let transport = UnixTransport { network: Arc::clone(&network), queues: BTreeMap::new() };
+    let logger = logging::to_stderr(logging::Level::Error);
+
+    let voters = Membership::of_voters(founders.iter().map(|member| member.id));
+    let storage = log.group(GroupId::DEFAULT, own.id, voters)?;
+    let mut config = Config::with_random_seed(own.id);
+    config.max_log_bytes_in_memory = 0; // only for the demonstration, so that a new node needs a snapshot
+    let node = Node::start(config, Options::default(), numbers, storage, transport, logger)?;
+    network.inbox.get_or_init(|| Box::new(node.handle()));
+
+    let handle = node.handle();
+    thread::spawn(move || {
+        for stream in listener.incoming().flatten() {
+            let handle = handle.clone();
+            let network = Arc::clone(&network);
+            thread::spawn(move || serve(&stream, &handle, &network));
+        }
+    });
+    Ok(node)
+}
+
+fn serve(stream: &UnixStream, handle: &Handle<Numbers>, network: &Network) -> Result {
+    let request = decode(&read_frame(stream)?)?;
+    let is_peer = matches!(request, Request::Hello(_));
+    let reply: Reply = execute(request, handle, network).map_err(|error| error.to_string());
+    write_frame(stream, &encode(&reply)?)?;
+    if is_peer && reply.is_ok() { network.receive(stream) } else { Ok(()) }
+}
+
+/// Every request is safe to repeat, so a client need not know whether one that failed has taken effect.
+fn execute(request: Request, handle: &Handle<Numbers>, network: &Network) -> Result<u64> {
+    match request {
+        Request::Next { client, sequence } => {
+            let ticket = handle.propose(encode(&Command::Next { client, sequence })?);
+            Ok(ticket.wait(TIMEOUT)?.into_result()?.ok_or("the request is outdated")?)
+        }
+        Request::Last => Ok(handle.query(()).wait(TIMEOUT)?.into_result()?),
+        Request::Leader => Ok(handle.status().core.leader.ok_or("no leader is known")?.0),
+        Request::Snapshot => Ok(handle.snapshot().wait(TIMEOUT)?.into_result()?.0),
+        Request::Join(member) => {
+            network.admit(&member)?;
+            handle.propose(encode(&Command::Register(member.clone()))?).wait(TIMEOUT)?.into_result()?;
+            handle.add_voter(member.id, TIMEOUT).into_result()?;
+            Ok(member.id.0)
+        }
+        Request::Hello(peer) => network.admit(&peer).map(|()| peer.id.0),
+    }
+}

@@ -1,0 +1,88 @@
+//! The replicated state: the last number, the last request of each client, and the nodes that have joined.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    sync::Arc,
+};
+
+use quorate_node::{
+    BoxError, StateMachine,
+    consensus::{Bytes, EntryId, WriteSnapshotFn},
+    typed::{decode, decode_command, encode},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{protocol::Member, transport::Network};
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Next { client: u64, sequence: u64 },
+    Register(Member),
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct State {
+    last_number: u64,
+    /// Sessions never expire here. With short-lived clients, they would have to.
+    sessions: BTreeMap<u64, Session>,
+    joined: Vec<Member>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Session {
+    sequence: u64,
+    number: u64,
+}
+
+pub(crate) struct Numbers {
+    pub(crate) state: State,
+    /// Is told about new members. The state never depends on it, because it differs between the nodes.
+    pub(crate) network: Arc<Network>,
+}
+
+impl StateMachine for Numbers {
+    /// `None` for a join, and for a late copy of a request whose client has already sent the next one.
+    type Response = Option<u64>;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Option<u64>, BoxError> {
+        match decode_command(command)? {
+            Command::Next { client, sequence } => {
+                let session = self.state.sessions.entry(client).or_default();
+                if sequence > session.sequence {
+                    self.state.last_number += 1;
+                    *session = Session { sequence, number: self.state.last_number };
+                }
+                Ok((sequence == session.sequence).then_some(session.number))
+            }
+            Command::Register(member) => {
+                if self.state.joined.iter().all(|known| known.id != member.id) {
+                    self.network.set_member(&member);
+                    self.state.joined.push(member);
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.state.last_number
+    }
+
+    fn snapshot(&self) -> WriteSnapshotFn {
+        let state = self.state.clone();
+        Box::new(move |output| output.write_all(&encode(&state).map_err(io::Error::other)?))
+    }
+
+    fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes)?;
+        self.state = decode(&bytes)?;
+        for member in &self.state.joined {
+            self.network.set_member(member);
+        }
+        Ok(())
+    }
+}

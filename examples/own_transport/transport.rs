@@ -1,0 +1,156 @@
+//! The transport. The main loop only fills queues, and a thread for each queue writes to a socket.
+
+use std::{
+    collections::BTreeMap,
+    io::Read,
+    mem,
+    os::unix::net::UnixStream,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        mpsc::{self, SyncSender},
+    },
+    thread,
+};
+
+use quorate_node::{
+    consensus::{BytesMut, Envelope, Message, NodeId, SnapshotData, SnapshotStatus, wire},
+    transport::{Inbox, Transport},
+};
+
+use crate::{
+    Result,
+    protocol::{MAX_FRAME_BYTES, Member, Request, read_frame, write_frame},
+};
+
+const QUEUE_LENGTH: usize = 256;
+const CHUNK_BYTES: usize = 64 << 10;
+
+pub(crate) struct UnixTransport {
+    pub(crate) network: Arc<Network>,
+    /// Each peer has a second queue for snapshots, so that no heartbeat waits behind one.
+    pub(crate) queues: BTreeMap<(NodeId, bool), SyncSender<Envelope>>,
+}
+
+impl Transport for UnixTransport {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        for envelope in messages.drain(..) {
+            let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
+            let queue = self.queues.entry((envelope.to, is_snapshot));
+            let queue = queue.or_insert_with(|| spawn_sender(Arc::clone(&self.network)));
+            // If the queue is full, the message is lost.
+            drop(queue.try_send(envelope));
+        }
+    }
+
+    fn max_message_bytes(&self) -> usize {
+        MAX_FRAME_BYTES
+    }
+}
+
+fn spawn_sender(network: Arc<Network>) -> SyncSender<Envelope> {
+    let (queue, envelopes) = mpsc::sync_channel::<Envelope>(QUEUE_LENGTH);
+    thread::spawn(move || {
+        let inbox = network.inbox.wait();
+        let mut connection = None;
+        for mut envelope in envelopes {
+            if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+                let data = mem::take(&mut snapshot.data);
+                let status = network.send_snapshot(&envelope, &data);
+                inbox.report_snapshot(envelope.to, status.unwrap_or(SnapshotStatus::Failure));
+            } else {
+                connection = network.send(connection, &envelope).ok();
+                if connection.is_none() {
+                    inbox.report_unreachable(envelope.to);
+                }
+            }
+        }
+    });
+    queue
+}
+
+/// What the threads of the transport share.
+pub(crate) struct Network {
+    own: Member,
+    members: Mutex<BTreeMap<NodeId, Member>>,
+    /// The node's handle, which exists only after the node has been given its transport.
+    pub(crate) inbox: OnceLock<Box<dyn Inbox>>,
+}
+
+impl Network {
+    pub(crate) fn new(own: Member, founders: &[Member]) -> Self {
+        let members = founders.iter().map(|member| (member.id, member.clone())).collect();
+        Self { own, members: Mutex::new(members), inbox: OnceLock::new() }
+    }
+
+    pub(crate) fn set_member(&self, member: &Member) {
+        self.members().insert(member.id, member.clone());
+    }
+
+    /// Refuses a node that has lost its disk. An unknown node is remembered: it may have joined and become
+    /// the leader while this one was down, and this one cannot catch up without answering it.
+    pub(crate) fn admit(&self, peer: &Member) -> Result {
+        if self.members().entry(peer.id).or_insert_with(|| peer.clone()) != peer {
+            return Err(format!("{} had another disk or address: join under a new id", peer.id).into());
+        }
+        Ok(())
+    }
+
+    /// Delivers the messages of a peer, until its connection fails.
+    pub(crate) fn receive(&self, stream: &UnixStream) -> Result {
+        loop {
+            let mut envelope = wire::decode(read_frame(stream)?)?;
+            if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+                snapshot.data = receive_snapshot(stream)?;
+            }
+            self.inbox.wait().deliver(envelope);
+        }
+    }
+
+    /// Sends a message, over a new connection if there is none. Returns the connection for the next one.
+    fn send(&self, connection: Option<UnixStream>, envelope: &Envelope) -> Result<UnixStream> {
+        let stream = match connection {
+            Some(stream) => stream,
+            None => {
+                let peer = self.members().get(&envelope.to).cloned().ok_or("the address is unknown")?;
+                peer.call(&Request::Hello(self.own.clone()))?.1
+            }
+        };
+        let mut bytes = BytesMut::new();
+        wire::encode(envelope, &mut bytes)?;
+        write_frame(&stream, &bytes)?;
+        Ok(stream)
+    }
+
+    /// A snapshot may be larger than a frame, so its data follows the message in chunks. The last is empty.
+    fn send_snapshot(&self, envelope: &Envelope, data: &SnapshotData) -> Result<SnapshotStatus> {
+        let stream = self.send(None, envelope)?;
+        let mut reader = data.open()?;
+        let mut chunk = vec![0; CHUNK_BYTES];
+        loop {
+            let length = reader.read(&mut chunk)?;
+            write_frame(&stream, &chunk[..length])?;
+            if length == 0 {
+                read_frame(&stream)?; // the receiver's acknowledgement
+                return Ok(SnapshotStatus::Finish);
+            }
+            self.inbox.wait().report_snapshot(envelope.to, SnapshotStatus::InProgress);
+        }
+    }
+
+    fn members(&self) -> MutexGuard<'_, BTreeMap<NodeId, Member>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Collects the chunks in memory. A larger state needs a file, and `SnapshotData::from_source`.
+fn receive_snapshot(stream: &UnixStream) -> Result<SnapshotData> {
+    let mut data = Vec::new();
+    loop {
+        let chunk = read_frame(stream)?;
+        if chunk.is_empty() {
+            write_frame(stream, &[])?;
+            return Ok(data.into());
+        }
+        data.extend_from_slice(&chunk);
+    }
+}
