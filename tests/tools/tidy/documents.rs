@@ -157,6 +157,9 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
         |text: &str| text.lines().flat_map(|line| ["\n", line.trim()]).collect::<String>() + "\n";
     let files = ["main", "node", "storage", "tcp", "tests", "../three_nodes"];
     let mut files = files.map(|file| unindented(&read(format!("examples/raw_cluster/{file}.rs")))).to_vec();
+    for file in ["service", "state", "transport"] {
+        files.push(unindented(&read(format!("examples/own_transport/{file}.rs"))));
+    }
     files.push(unindented(&read("benches/peers/interop/src/import.rs")));
     let page =
         ["raw_node", "nodes", "from_raft_rs"].map(|page| read(format!("docs/guide/{page}.md"))).concat();

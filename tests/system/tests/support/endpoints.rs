@@ -67,7 +67,7 @@ pub(crate) struct Record {
 }
 
 #[derive(Clone, Default)]
-struct Recorder(Arc<Mutex<Record>>);
+pub(crate) struct Recorder(Arc<Mutex<Record>>);
 
 impl Inbox for Recorder {
     fn deliver(&self, envelope: Envelope) {

@@ -56,7 +56,9 @@ fn with_joiner(voters: &[u64]) -> Cluster {
 #[test]
 fn joining_node_that_has_elected_itself_refuses_the_leader() {
     // A restart raises a term, so the leader's term is later, earlier, and the same.
-    for (restarted, has_snapshot) in [(Some(1), false), (Some(1), true), (Some(2), false), (None, false)] {
+    for (restarted, has_snapshot) in
+        [(Some(1), false), (Some(1), true), (Some(2), false), (None, false), (None, true)]
+    {
         let mut cluster = with_joiner(&[2]);
         cluster.elect(2);
         cluster.propose(2, "its own");

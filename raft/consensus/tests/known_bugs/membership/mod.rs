@@ -398,3 +398,19 @@ fn leader_that_loses_its_vote_hands_over_without_an_election_timeout() {
         }
     }
 }
+
+#[test]
+fn removed_leader_hands_over_under_load() {
+    for size in 2..=5 {
+        let mut cluster = Cluster::of(size);
+        cluster.elect(1);
+        cluster.change(1, [remove(1)]);
+        while cluster.leads(1) {
+            let _proposed = cluster.on(1, |raw| raw.propose("a"));
+            let next = cluster.network.in_flight.pop_front().unwrap();
+            cluster.step(next);
+        }
+        cluster.settle();
+        assert!(cluster.leader().is_some(), "{size} nodes");
+    }
+}
