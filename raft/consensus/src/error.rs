@@ -90,7 +90,8 @@ pub enum NewError {
 
 crate::debug_as_display!(NewError);
 
-/// Why there is no [`Ready`](super::Ready), or no [snapshot](super::RawNode::create_snapshot).
+/// Why there is no [`Ready`](super::Ready), or no [snapshot](super::RawNode::create_snapshot). If `ready`
+/// fails, stop the node.
 #[derive(thiserror::Error)]
 pub enum ReadyError {
     /// The log cannot be read.
@@ -181,7 +182,7 @@ crate::debug_as_display!(UsageError);
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// No leader is known: an election is in progress, or this node is cut off.
+    /// No leader is known: an election is in progress, this node is cut off, or it has led and was removed.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
     /// Another node leads, and this one does not forward the proposal.

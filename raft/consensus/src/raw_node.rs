@@ -671,7 +671,7 @@ impl RawNode {
     }
 
     /// Whether a follower of raft-rs has called `request_snapshot`, and the stored snapshot is too old for
-    /// it. [Create](Self::create_snapshot) one of all applied entries. The follower waits until then.
+    /// it. [Create](Self::create_snapshot) one at [`applied`](Self::applied). The follower waits until then.
     #[must_use]
     pub fn is_snapshot_wanted(&self) -> bool {
         self.raft.is_snapshot_wanted()

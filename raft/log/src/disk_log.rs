@@ -178,14 +178,14 @@ impl DiskLog {
     /// [`GroupId::DEFAULT`] cannot be removed. To remove it, delete the log's directory.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
-        if writer.groups.removed(group) >= Some(replica) {
-            return Ok(());
-        }
         let held = writer.groups.get(group).map(Arc::clone);
         let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
         require(group != GroupId::DEFAULT, refusal)?;
         let refusal = "this group is in use: stop its node before you remove it";
         require(held.as_ref().is_none_or(|log| !log.is_open()), refusal)?;
+        if writer.groups.removed(group) >= Some(replica) {
+            return Ok(());
+        }
         let refusal = "the log has another replica of this group: start each server with its own directory";
         require(held_replica(&writer, group).is_none_or(|held| held == replica), refusal)?;
         writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;

@@ -62,9 +62,7 @@ pub mod typed;
 mod writer;
 
 pub use quorate_consensus as consensus;
-use quorate_env::{
-    group, health, overrides, util, {self as env},
-};
+use quorate_env::{self as env, group, health, overrides, util};
 pub use quorate_env::{
     group::GroupId,
     health::{Condition, ConditionKind, Severity},
@@ -97,22 +95,6 @@ pub use self::{
 /// What only the crate `quorate` needs, to run replicas and to serve clients. It may change in every version, like the hidden methods.
 #[doc(hidden)]
 pub mod internals {
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::client::ClientAcceptor;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::client::ServerConnection;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::client::connect_to_server;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::connect_error::ConnectError;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::connection::Connection;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::connection::READ_BYTES;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::connection::ReadHalf;
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::connection::WriteHalf;
     pub use crate::{
         applier::{activity::Call, checkpoint::checkpoint_index, wait_for_descriptor},
         error::panic_message,
@@ -128,7 +110,12 @@ pub mod internals {
         pub use crate::transport::tcp::frame::*;
     }
     #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::sockets::Socket;
+    pub use crate::transport::tcp::{
+        client::{ClientAcceptor, ServerConnection, connect_to_server},
+        connect_error::ConnectError,
+        connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
+        sockets::Socket,
+    };
     pub use crate::typed::{
         encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
         state_machine::write_state,

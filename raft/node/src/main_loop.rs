@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Clients use a [`handle`](crate::handle). The loop keeps what it knows about each node in a
-//! [`driver`](crate::driver). Each other part has the folder of its name.
+//! [`driver`](crate::driver). Peers are reached by a transport. Each part has the folder of its name.
 //!
 //! A command takes three iterations of its leader's loop:
 //!

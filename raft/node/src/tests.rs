@@ -1,9 +1,7 @@
 //! What the tests of the runtime share: a state machine, clients, and ways to execute jobs at once.
 
 use std::{
-    io::{
-        Read, {self},
-    },
+    io::{self, Read},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},

@@ -10,6 +10,7 @@ use super::{
     inspect::{DataDirReport, GroupDataReport, PORTION_BYTES},
     plan::{GroupPlan, RecoveryPlan},
 };
+use crate::repair::export_of;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Storage as _, WriteSnapshotFn},
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
@@ -78,7 +79,7 @@ impl RecoveryPlan {
         let write: WriteSnapshotFn = if log.snapshot.is_initial {
             self.initial_snapshot(group)
         } else {
-            Export::from(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
+            export_of(survivors[&from].log.snapshot(group, log.snapshot.last)?).write
         };
         successor.add_group(group, log.snapshot.last, write)?;
         let with_state = self.reports[from].groups.get(&group).filter(|held| held.has_state);

@@ -34,6 +34,7 @@ use self::{
     plan::{DiscardReason, Step},
     voters::VoterSet,
 };
+use crate::consensus::Snapshot;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
@@ -301,7 +302,7 @@ impl Repairer {
         let revert = |state| self.store_snapshot(log, reader, 0, state, fetch).ok();
         let initial =
             |membership| Export { last: EntryId::ZERO, membership, epoch: 0, write: Box::new(|_| Ok(())) };
-        if let Some(what) = reader.previous_snapshot().map(Export::from).and_then(revert) {
+        if let Some(what) = reader.previous_snapshot().map(export_of).and_then(revert) {
             self.record(group, &format!("{what} still on its disk"));
         } else if peers.initial_members(group).map(initial).and_then(revert).is_some() {
             self.record(group, "its snapshot was removed, because all entries are still there");
@@ -351,4 +352,10 @@ impl Repairer {
             "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"
         );
     }
+}
+
+/// Returns the state in a stored snapshot, which must not be a checkpoint marker.
+pub(crate) fn export_of(Snapshot { last, membership, data }: Snapshot) -> Export {
+    let write = Box::new(move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop));
+    Export { last, membership, epoch: 0, write }
 }

@@ -23,8 +23,6 @@ use super::{
 };
 use crate::{consensus::LogIndex, metrics::Encoder, node::extension::Timestamp};
 
-// Changing one of the next three numbers changes the results of commands that are already in logs.
-
 /// How much of their limits the sessions of a group use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SessionUsage {
@@ -45,6 +43,8 @@ impl SessionUsage {
         out.counter("quorate_session_evictions", help, self.evictions);
     }
 }
+
+// Changing one of the next three numbers changes the results of commands that are already in logs.
 
 /// The maximum number of open sessions.
 const SESSIONS_MAX: usize = 32_768;

@@ -97,7 +97,10 @@ impl Raft {
     pub(crate) fn require_same_cluster(&self, leader: NodeId, term: Term) -> Result<(), StepError> {
         let is_alone =
             self.vote == Some(self.id) && self.membership.voters.is_quorum(|voter| voter == self.id);
-        if !is_alone || self.log.latest_change() > self.log.applying() || self.log.is_restoring() {
+        let may_have_changed = self.log.latest_change() > self.log.applying()
+            || self.log.is_restoring()
+            || self.has_lost_entries();
+        if !is_alone || may_have_changed {
             return Ok(());
         }
         // A former voter may have led up to the current term. If only the snapshot could have its removal,

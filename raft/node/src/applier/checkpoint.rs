@@ -13,9 +13,7 @@
 //! node's log. The exception is a log that has lost entries through damage. Such a node skips these entries when they
 //! come again, and makes no copies of its state until then.
 
-use std::io::{
-    Read, {self},
-};
+use std::io::{self, Read};
 
 use crate::StateMachine;
 use bytes::Buf as _;

@@ -77,7 +77,7 @@ pub struct LogClock {
 }
 
 impl LogClock {
-    /// `stamp` writes a timestamp into a command, in place of any other. `time_command` returns a command that only carries one.
+    /// `stamp` writes a timestamp into a command. `time_command` returns a command that only carries one.
     /// `is_request` is false for a command that a server adds by itself, with which the group still counts as idle.
     pub fn new(
         stamp: impl Fn(Bytes, Timestamp) -> Bytes + Send + 'static,

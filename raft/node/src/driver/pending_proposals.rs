@@ -48,7 +48,7 @@ impl PendingProposal {
     ///
     /// This follows from the safety properties of Raft:
     ///
-    /// - No node ever commits another entry at the index of `committed` (§5.4.3, State StateMachine Safety).
+    /// - No node ever commits another entry at the index of `committed` (§5.4.3, State Machine Safety).
     /// - Every future leader has the log up to there (§5.4, Leader Completeness).
     /// - Terms never decrease along a log, so no entry of an older term can follow.
     /// - A command is never proposed twice, so it cannot get into the log at another index.

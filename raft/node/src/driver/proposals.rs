@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::{context::Context, memory_budget::MemoryBudget, pending_proposals::PendingProposals};
 use crate::{
     consensus::{
-        Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode, StateRole,
-        Term, {self},
+        self, Entries, EntryId, EntryKind, Envelope, LogIndex, Message, ProposeError, Proposed, RawNode,
+        StateRole, Term,
     },
     error::Component,
     extension::Check,

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use super::{context::Context, dispatch::Dispatch};
 use crate::{
     applier::{AnyQuery, ApplyJob},
-    consensus::{
-        LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome, {self},
-    },
+    consensus::{self, LogIndex, NodeId, RawNode, ReadError, ReadId, ReadOutcome},
     request::{
         batch::Waiter,
         consistency::Consistency,

@@ -40,7 +40,7 @@ impl<S> Handle<S> {
         self.reach(timeout, |membership| as_voter(membership, node).into_iter().collect())
     }
 
-    /// Removes `node` from the cluster. A leader that removes itself steps down afterwards. The removed node may never
+    /// Removes `node` from the cluster. A leader that removes itself then hands over. The removed node may never
     /// learn that it was removed, so switch it off when the outcome is `Applied`. Otherwise, this is like
     /// [`set_membership`](Self::set_membership).
     pub fn remove(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {

@@ -133,7 +133,7 @@ impl<S> Handle<S> {
 
     /// Makes a snapshot of this node's state now, and compacts its log. The outcome is the index of the last
     /// entry in the snapshot, when that is durable. It contains all that this node had applied at the call.
-    /// A leader keeps the entries that its followers may still need.
+    /// No earlier entries stay, except those that a leader's followers may still need.
     pub fn snapshot(&self) -> Ticket<LogIndex> {
         self.request(Request::Snapshot)
     }

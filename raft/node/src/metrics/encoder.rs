@@ -1,9 +1,7 @@
 //! Writes metrics in the OpenMetrics format.
 
 use std::{
-    fmt::{
-        Display, {self},
-    },
+    fmt::{self, Display},
     sync::Arc,
     time::Duration,
 };

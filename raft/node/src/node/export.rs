@@ -1,12 +1,12 @@
 //! A copy of the state, and the new cluster that can begin with it.
 
-use std::{fmt, io};
+use std::fmt;
 
 use crate::{
     Options,
     consensus::{
-        EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _, StorageError,
-        StorageWriter, Term, WriteSnapshotFn,
+        EntryId, HardState, LogIndex, Membership, NodeId, Ready, Storage as _, StorageError, StorageWriter,
+        Term, WriteSnapshotFn,
     },
 };
 
@@ -85,14 +85,6 @@ impl Export {
             must_sync: true,
             ..Ready::default()
         })?)
-    }
-}
-
-/// The state in a stored snapshot, with the epoch 0. That of a state on disk may be only a marker.
-impl From<Snapshot> for Export {
-    fn from(Snapshot { last, membership, data }: Snapshot) -> Self {
-        let write = Box::new(move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop));
-        Self { last, membership, epoch: 0, write }
     }
 }
 

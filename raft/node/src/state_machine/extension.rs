@@ -28,6 +28,7 @@ pub trait Extension {
     fn setup(&self, options: &Options) -> Result<Setup, StartError>;
 
     /// Gets each entry first, of whatever kind. Returns whether it has applied the entry, without a response.
+    /// If so, a state on disk stores its id like that of a command.
     ///
     /// # Errors
     /// As for [`StateMachine::apply`](super::StateMachine::apply).

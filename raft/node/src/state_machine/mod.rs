@@ -160,7 +160,8 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns what a `Server` and [`Typed`](crate::typed::Typed) need in addition. Implement this only to
-    /// pass it on, if your state machine wraps another one.
+    /// pass it on, if your state machine wraps another one. Then `apply` gets commands with a header, which
+    /// it must pass on too.
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         None
     }
@@ -217,8 +218,7 @@ pub struct RestoreError {
 quorate_consensus::debug_as_display!(RestoreError);
 
 impl RestoreError {
-    /// Creates the error. `reason` says what is wrong with the snapshot.
-    pub fn new(reason: impl Into<BoxError>) -> Self {
+    pub(crate) fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
     }
 }

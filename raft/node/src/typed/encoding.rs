@@ -20,9 +20,7 @@ mod unknown_fields;
 use std::{
     borrow::Borrow,
     collections::BTreeSet,
-    io::{
-        BufReader, Read, Write, {self},
-    },
+    io::{self, BufReader, Read, Write},
 };
 
 use bytes::Bytes;

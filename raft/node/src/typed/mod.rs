@@ -237,7 +237,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// Answers a command that only reads the state. Return `None` for all commands that change it. By default, this
     /// returns `None` for every command.
     ///
-    /// Programs read the state this way with `Group::query`. The command is not written to the log,
+    /// Programs read the state this way with `Group::query` or `Handle::query_command`.
+    /// The command is not written to the log,
     /// and only the reply is sent to a program in another process.
     fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None

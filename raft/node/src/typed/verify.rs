@@ -4,9 +4,7 @@
 //! cannot be read would be noticed only when it is needed. By then, every node would have removed the log that the
 //! snapshot replaces, and the backups would have the same fault.
 
-use std::io::{
-    Read, Write, {self},
-};
+use std::io::{self, Read, Write};
 
 use crate::{
     env::thread,

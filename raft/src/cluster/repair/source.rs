@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::repair::export_of;
 use crate::{
     cluster::{ClusterAgent, RESPONSE_TIMEOUT, state_copy},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
@@ -88,7 +89,7 @@ impl RepairSource {
 
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {
-            Export::from(stored)
+            export_of(stored)
         } else {
             let export = replica.and_then(|replica| {
                 block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))

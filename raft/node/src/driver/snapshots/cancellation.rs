@@ -1,9 +1,7 @@
 //! Cancels the writing of a snapshot on another thread.
 
 use std::{
-    io::{
-        Write, {self},
-    },
+    io::{self, Write},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},

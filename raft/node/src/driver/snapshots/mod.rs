@@ -122,17 +122,13 @@ impl Snapshots {
     pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
         // A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
         // from that time would have no voters, and no follower would accept it if this node became the leader.
-        let knows_members = !raw.membership().voters.incoming.nodes().is_empty();
-        if dispatch.failure.is_some() || !knows_members {
+        if dispatch.failure.is_some() || !raw.membership().is_known() {
             return self.refuse_requests();
         }
         if self.compaction.is_in_progress() || self.compaction.awaits_restore(dispatch.last.index) {
             return;
         }
-        let stored = self.compaction.snapshot_index;
-        for (_, completion) in self.requests.extract_if(.., |(index, _)| *index <= stored) {
-            completion.complete(Outcome::Applied(stored));
-        }
+        self.complete_requests();
         self.compaction.is_urgent |= !self.requests.is_empty();
         // Changes of membership are applied when their entries are given to the applier. So this is the membership as
         // of entry `last`.
@@ -239,12 +235,20 @@ impl Snapshots {
         match installed {
             Ok(last) => {
                 self.compaction.on_installed(last);
+                self.complete_requests();
                 context.counters.snapshots_made += 1;
                 context.conditions.clear(Kind::SnapshotFailed);
                 debug!(context.logger(), "snapshot {last} is installed -> the log was compacted");
             }
             // The log has not changed, because the writer has stopped the node after any other error.
             Err(error) => self.on_failed(&error, dispatch, context),
+        }
+    }
+
+    fn complete_requests(&mut self) {
+        let stored = self.compaction.snapshot_index;
+        for (_, completion) in self.requests.extract_if(.., |(index, _)| *index <= stored) {
+            completion.complete(Outcome::Applied(stored));
         }
     }
 

@@ -9,9 +9,7 @@
 
 use std::{
     error::Error as _,
-    io::{
-        BufWriter, Read, Write, {self},
-    },
+    io::{self, BufWriter, Read, Write},
     sync::{Arc, OnceLock},
 };
 

@@ -4,9 +4,7 @@
 //! or is [served by a poller](Connection::nonblocking).
 
 use std::{
-    io::{
-        ErrorKind, Read, Write as _, {self},
-    },
+    io::{self, ErrorKind, Read, Write as _},
     sync::Arc,
     time::Duration,
 };
@@ -16,9 +14,7 @@ use super::security::tls_codec::TlsCodec;
 use super::{
     connect_error::ConnectError,
     deadline::Deadline,
-    frame::{
-        Kind, {self},
-    },
+    frame::{self, Kind},
     options::TcpOptions,
     security::{Codec, PlainCodec, noise::NoiseCodec},
     sockets::{Socket, SocketWithDeadline},

@@ -5,9 +5,7 @@
 
 use std::{
     fmt,
-    io::{
-        Read, {self},
-    },
+    io::{self, Read},
     time::Duration,
 };
 

@@ -152,9 +152,7 @@ use std::{
 use slog::{Logger, info, o, warn};
 
 #[cfg(feature = "tls")]
-pub use self::security::tls::Tls;
-#[cfg(feature = "tls")]
-pub use self::security::tls::TlsError;
+pub use self::security::tls::{Tls, TlsError};
 use self::{
     client::ClientAcceptor,
     deadline::Deadline,

@@ -5,9 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{
-        ErrorKind, {self},
-    },
+    io::{self, ErrorKind},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -18,9 +16,7 @@ use slog::info;
 use super::{
     connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
     deadline::Deadline,
-    frame::{
-        FrameError, Kind, {self},
-    },
+    frame::{self, FrameError, Kind},
     hello::{Caller, Hello, Purpose},
     inbound::caller::{AcceptedCaller, ReceiveError},
     peer::{Peer, writer::PeerWriter},
@@ -32,9 +28,7 @@ use crate::{
     consensus::wire,
     env::{
         Instant,
-        channel::{
-            Sender, {self},
-        },
+        channel::{self, Sender},
         net::{PollWaker, Poller},
     },
     group::GroupId,

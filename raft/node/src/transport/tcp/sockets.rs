@@ -3,9 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{
-        Read, Write, {self},
-    },
+    io::{self, Read, Write},
     net::{IpAddr, Ipv6Addr, Shutdown},
     ops::Deref,
     sync::{

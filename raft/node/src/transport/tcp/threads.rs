@@ -15,9 +15,7 @@ use slog::{Logger, error};
 use crate::{
     env::{
         sync::{Condvar, Mutex},
-        thread::{
-            ThreadId, {self},
-        },
+        thread::{self, ThreadId},
     },
     error::panic_message,
     util::backoff::Backoff,

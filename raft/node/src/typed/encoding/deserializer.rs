@@ -6,17 +6,11 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use cbor4ii::core::{
-    dec::{
-        Decode, Read as _, Reference, {self},
-    },
+    dec::{self, Decode, Read as _, Reference},
     major, marker,
     types::{Array, Bytes, Map, Negative, Tag, UncheckedStr},
 };
-use serde::de::{
-    DeserializeSeed, Error as _, IgnoredAny, Visitor,
-    value::SeqDeserializer,
-    {self},
-};
+use serde::de::{self, DeserializeSeed, Error as _, IgnoredAny, Visitor, value::SeqDeserializer};
 
 use super::{
     BYTE_LIST_TAG, FORMAT, SOME_TAG,

@@ -17,15 +17,11 @@ use std::{
     any::type_name,
     collections::BTreeSet,
     fmt::Display,
-    mem::{
-        Discriminant, discriminant, {self},
-    },
+    mem::{self, Discriminant, discriminant},
     ops::AddAssign,
 };
 
-use serde::ser::{
-    Serialize, SerializeSeq as _, {self},
-};
+use serde::ser::{self, Serialize, SerializeSeq as _};
 
 use super::{
     depth::{Depth, Level},

@@ -3,14 +3,10 @@
 use std::{
     borrow::Cow,
     cell::OnceCell,
-    io::{
-        BufRead as _, BufReader, {self},
-    },
+    io::{self, BufRead as _, BufReader},
 };
 
-use cbor4ii::core::dec::{
-    Reference, {self},
-};
+use cbor4ii::core::dec::{self, Reference};
 
 use super::error::Error;
 

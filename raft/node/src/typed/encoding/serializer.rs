@@ -3,15 +3,11 @@
 use std::{any::type_name, io::Write, mem};
 
 use cbor4ii::core::{
-    enc::{
-        Encode, {self},
-    },
+    enc::{self, Encode},
     major, marker,
     types::{Array, Bytes, Map, Nothing, Null, Tag},
 };
-use serde::ser::{
-    Serialize, {self},
-};
+use serde::ser::{self, Serialize};
 
 use super::{
     BUFFER_BYTES, BYTE_LIST_TAG, FORMAT, SOME_TAG,

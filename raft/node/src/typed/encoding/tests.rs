@@ -3,9 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    fmt::{
-        Debug, {self},
-    },
+    fmt::{self, Debug},
     net::IpAddr,
     thread,
 };

@@ -19,9 +19,7 @@ use crate::{
     transport::tcp::{
         connect_error::ConnectError,
         connection::Connection,
-        frame::{
-            FrameError, {self},
-        },
+        frame::{self, FrameError},
         handshake,
         hello::Purpose,
         peer::Peer,

@@ -31,9 +31,7 @@ use crate::{
         connection::{Connection, WriteHalf},
         deadline::Deadline,
         flow_control::FlowControl,
-        frame::{
-            Frame, FrameError, FrameReader, HEADER_LENGTH, Kind, {self},
-        },
+        frame::{self, Frame, FrameError, FrameReader, HEADER_LENGTH, Kind},
         hello::Purpose,
         outbound::dial,
         peer::{Peer, queue::GroupMessage, writer::TooLarge},

@@ -24,9 +24,7 @@ use crate::{
     transport::tcp::{
         connection::WriteHalf,
         flow_control::FlowControl,
-        frame::{
-            Kind, {self},
-        },
+        frame::{self, Kind},
         statistics::{Dropped, add},
     },
 };

@@ -12,9 +12,7 @@
 //! decrypting it fails, and the connection is closed.
 
 use std::{
-    io::{
-        Write as _, {self},
-    },
+    io::{self, Write as _},
     sync::atomic::{AtomicU64, Ordering},
 };
 

@@ -1,9 +1,7 @@
 //! The handshake and the codec of connections that are protected by [TLS](super::tls).
 
 use std::{
-    io::{
-        BufRead as _, Write as _, {self},
-    },
+    io::{self, BufRead as _, Write as _},
     sync::Arc,
 };
 

@@ -1,8 +1,6 @@
 //! Reads the data of a snapshot in order to send it.
 
-use std::io::{
-    Read, {self},
-};
+use std::io::{self, Read};
 
 use super::prefix::Prefix;
 use crate::consensus::SnapshotData;

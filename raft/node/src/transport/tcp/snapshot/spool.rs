@@ -5,9 +5,7 @@
 //! still verified when they are read, in case the disk has changed them.
 
 use std::{
-    io::{
-        BufWriter, Read, Write as _, {self},
-    },
+    io::{self, BufWriter, Read, Write as _},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
