@@ -122,7 +122,7 @@ impl Snapshots {
     pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
         // A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
         // from that time would have no voters, and no follower would accept it if this node became the leader.
-        if dispatch.failure.is_some() || !raw.membership().is_known() {
+        if dispatch.failure.is_some() || raw.membership().voters.incoming.nodes().is_empty() {
             return self.refuse_requests();
         }
         if self.compaction.is_in_progress() || self.compaction.awaits_restore(dispatch.last.index) {
