@@ -13,9 +13,13 @@ use super::{Instant, simulated, thread};
 #[derive(Default, Debug)]
 pub struct Mutex<T: ?Sized>(parking_lot::Mutex<T>);
 
-/// A lock for many readers or one writer.
+/// A lock for many readers or one writer. Readers wait behind a waiting writer, so never read twice at once.
 #[derive(Default, Debug)]
-pub struct RwLock<T: ?Sized>(parking_lot::RwLock<T>);
+pub struct RwLock<T: ?Sized> {
+    /// Held by a writer that waits. A simulated thread does not wait in `inner`, which would let readers pass.
+    queue: Mutex<()>,
+    inner: parking_lot::RwLock<T>,
+}
 
 /// A condition variable.
 #[derive(Default, Debug)]
@@ -83,7 +87,7 @@ pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce()
 impl<T> RwLock<T> {
     /// Creates a lock that is free.
     pub const fn new(value: T) -> Self {
-        Self(parking_lot::RwLock::new(value))
+        Self { queue: Mutex::new(()), inner: parking_lot::RwLock::new(value) }
     }
 }
 
@@ -91,21 +95,24 @@ impl<T: ?Sized> RwLock<T> {
     /// Waits until there is no writer, and takes the lock for reading.
     #[inline]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
-        if let Some(guard) = self.0.try_read() {
+        if !self.queue.0.is_locked()
+            && let Some(guard) = self.inner.try_read()
+        {
             return guard;
         }
-        wait_if_simulated(&|| !self.0.is_locked_exclusive());
-        self.0.read()
+        wait_if_simulated(&|| !self.queue.0.is_locked() && !self.inner.is_locked_exclusive());
+        self.inner.read()
     }
 
     /// Waits until the lock is free, and takes it for writing.
     #[inline]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
-        if let Some(guard) = self.0.try_write() {
+        if let Some(guard) = self.inner.try_write() {
             return guard;
         }
-        wait_if_simulated(&|| !self.0.is_locked());
-        self.0.write()
+        let _queued = self.queue.lock();
+        wait_if_simulated(&|| !self.inner.is_locked());
+        self.inner.write()
     }
 }
 

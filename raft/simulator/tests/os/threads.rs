@@ -44,6 +44,23 @@ fn the_seed_decides_the_order_of_threads() {
 }
 
 #[test]
+fn reader_waits_behind_a_waiting_writer() {
+    check(|_| {
+        let lock = Arc::new(RwLock::new(0));
+        let first = Arc::clone(&lock);
+        spawn("reader", move || {
+            let _held = first.read();
+            sleep(3 * SECOND);
+        });
+        sleep(SECOND);
+        let second = Arc::clone(&lock);
+        spawn("writer", move || *second.write() = 1);
+        sleep(SECOND);
+        assert_eq!(*lock.read(), 1);
+    });
+}
+
+#[test]
 fn locks_exclude_other_threads_while_their_holder_is_blocked() {
     check(|_| {
         let shared = Arc::new((Mutex::new(0), Condvar::new(), RwLock::new(0)));
