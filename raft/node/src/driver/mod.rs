@@ -254,7 +254,9 @@ impl Driver {
     /// over. Without a leader, it does not wait for their answers.
     pub(crate) fn may_stop(&self) -> bool {
         let is_drained = self.proposals.len() + self.reads.waiting() == 0 || self.raw.leader().is_none();
-        self.transfers.may_stop(is_drained, self.context.now())
+        // Until a change has ended, the other members may have no majority without this one.
+        let is_changing = self.raw.membership().auto_leave || !self.membership.is_idle();
+        self.transfers.may_stop(is_drained && !is_changing, self.context.now())
     }
 
     pub(super) fn shrink_to_fit(&mut self) {
