@@ -21,6 +21,11 @@ impl GroupId {
     /// The group with the state that is passed to `start`. It has a replica on every server.
     pub const MAIN: Self = Self(1);
 
+    /// Returns whether this is neither the metadata nor the main group of a server.
+    pub const fn is_named(self) -> bool {
+        self.0 > Self::MAIN.0
+    }
+
     /// Returns the server on which a node of this group runs. In group 0, nodes and servers have the same ids.
     pub const fn server_of(self, node: NodeId) -> NodeId {
         if self.0 == Self::DEFAULT.0 { node } else { server_of(node) }

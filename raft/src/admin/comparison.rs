@@ -7,13 +7,13 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Admin, ClusterStatus, ReplicaStatus};
+use super::{Admin, ClusterStatus, ReplicaStatus, rpc, rpc::Rpc as _};
 use crate::{
     NodeId,
-    client::{RpcError, value_in},
+    client::RpcError,
     env::Instant,
     group::{GroupId, describe_group},
-    protocol::{AdminRequest, StateHash},
+    protocol::StateHash,
     task::sleep,
     util::backoff::Backoff,
 };
@@ -80,7 +80,7 @@ impl ReplicaStatus {
 impl Admin {
     /// Asks these servers for the statuses of their replicas of a group.
     pub(crate) async fn replicas(&self, servers: BTreeMap<NodeId, String>, group: GroupId) -> Replicas {
-        let mut replicas: Replicas = self.ask_all(servers, &AdminRequest::ReplicaStatus(group)).await;
+        let mut replicas: Replicas = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
         // Another server may have got the address meanwhile.
         for (server, answer) in &mut replicas {
             if answer.as_ref().is_ok_and(|replica| replica.server != *server) {
@@ -113,10 +113,9 @@ impl Admin {
             {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
-            let response = self
-                .call(best.server, &status.addresses[&best.server], &AdminRequest::Digest(group).into())
-                .await;
-            if let Ok(index) = response.and_then(value_in) {
+            let response =
+                self.call(best.server, &status.addresses[&best.server], &rpc::AddDigest(group).into()).await;
+            if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
                 return self.compare(group, name, index, replicas, &status.addresses).await;
             }
             sleep(pauses.next()).await;

@@ -37,6 +37,7 @@ mod comparison;
 mod health;
 mod operation;
 mod requests;
+pub(crate) mod rpc;
 mod status;
 
 use std::{
@@ -66,7 +67,7 @@ use crate::{
     client::{Client, ClientBuilder, ConnectionPool},
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
-    protocol::{AdminCommand, AdminRequest},
+    protocol::AdminCommand,
     task::{block_on, join_all},
     typed::State,
 };
@@ -197,14 +198,13 @@ impl Admin {
     pub(crate) fn groups_in(&self, status: &ClusterStatus) -> Result<Vec<GroupStatus>, AdminError> {
         let mut groups = BTreeMap::<GroupId, GroupStatus>::new();
         loop {
-            let request =
-                AdminRequest::Groups { after: groups.keys().next_back().copied().unwrap_or(GroupId::MAIN) };
-            let page: Vec<GroupStatus> = self.ask_any(request.clone())?;
+            let request = rpc::ListGroups(groups.keys().next_back().copied().unwrap_or(GroupId::MAIN));
+            let page = self.ask_any(request.clone())?;
             if page.is_empty() {
                 return Ok(groups.into_values().collect());
             }
             groups.extend(page.into_iter().map(|group| (group.id, group)));
-            for (server, page) in block_on(self.ask_all::<Vec<GroupStatus>>(status.answering(), &request)) {
+            for (server, page) in block_on(self.ask_all(status.answering(), request)) {
                 for led in page.into_iter().flatten().filter(|group| group.leader == Some(server)) {
                     groups
                         .entry(led.id)

@@ -7,14 +7,16 @@ use std::{
     time::Duration,
 };
 
-use serde::de::DeserializeOwned;
-
-use super::{Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused};
+use super::{
+    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused, rpc,
+    rpc::Rpc,
+};
 use crate::{
-    NodeId,
-    backup::{self, CopyError, Manifest, Output},
+    NodeId, backup,
+    backup::{CopyError, Manifest, Output},
     client::{ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
-    env::{self, Instant, thread},
+    env,
+    env::{Instant, thread},
     group::GroupId,
     node::{Outcome, RefusalReason, internals::Completion},
     protocol::{AdminCommand, AdminRequest, Request, Response},
@@ -61,7 +63,7 @@ impl Admin {
     }
 
     /// Sends a request to the server with this id and this address.
-    pub(crate) async fn call(
+    pub(super) async fn call(
         &self,
         server: NodeId,
         address: &str,
@@ -79,28 +81,28 @@ impl Admin {
     }
 
     /// Sends a request to all these servers at once. Returns the value of each, or the reason why there is none.
-    pub(crate) async fn ask_all<T: DeserializeOwned>(
+    pub(super) async fn ask_all<R: Rpc>(
         &self,
         servers: BTreeMap<NodeId, String>,
-        request: &AdminRequest,
-    ) -> BTreeMap<NodeId, Result<T, RpcError>> {
-        let request = &request.clone().into();
+        request: R,
+    ) -> BTreeMap<NodeId, Result<R::Reply, RpcError>> {
+        let request = &request.into();
         let ask = |(server, address): (NodeId, String)| async move {
-            (server, self.call(server, &address, request).await.and_then(value_in))
+            (server, self.call(server, &address, request).await.and_then(R::decode))
         };
         join_all(servers.into_iter().map(ask)).await.into_iter().collect()
     }
 
     /// Asks the servers that this admin knows for their statuses, and then those that they list.
     pub(super) async fn collect_status(&self) -> Result<ClusterStatus, AdminError> {
-        let request = &AdminRequest::ServerStatus.into();
+        let request = &rpc::GetServerStatus.into();
         let ask = |address: String| async move {
             let response = self.pool.to(&address).call(request, self.timeout).await;
-            (address, response.and_then(value_in::<ServerStatus>))
+            (address, response.and_then(rpc::GetServerStatus::decode))
         };
         let mut answers = BTreeMap::new();
         if let Link::Local(local) = &self.link {
-            let own = value_in::<ServerStatus>(Arc::clone(local).serve(request.clone()).await);
+            let own = rpc::GetServerStatus::decode(Arc::clone(local).serve(request.clone()).await);
             answers.insert(own.as_ref().map(|own| own.address.clone()).unwrap_or_default(), own);
         }
         loop {
@@ -138,8 +140,8 @@ impl Admin {
     }
 
     /// Returns the value from any server that can answer.
-    pub(super) fn ask_any<T: DeserializeOwned>(&self, request: AdminRequest) -> Result<T, AdminError> {
-        value_in(self.request(&request.into(), false)?).or_else(|error| refused(error.to_string()))
+    pub(super) fn ask_any<R: Rpc>(&self, request: R) -> Result<R::Reply, AdminError> {
+        R::decode(self.request(&request.into(), false)?).or_else(|error| refused(error.to_string()))
     }
 
     /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if no server can be
@@ -188,12 +190,12 @@ impl Admin {
 
     /// Returns the id of the server with this address or this id, such as `n3`.
     pub(super) fn find_server(&self, server: &str) -> Result<NodeId, AdminError> {
-        match self.ask_any(AdminRequest::FindServer(server.to_owned())) {
+        match self.ask_any(rpc::FindServer(server.to_owned())) {
             // This program may reach the server under an address that the cluster does not know, for example a proxy.
             Err(error @ AdminError::Refused(_)) if self.pool.seeds().iter().any(|seed| seed == server) => {
                 let response =
-                    block_on(self.pool.to(server).call(&AdminRequest::ServerStatus.into(), self.timeout));
-                response.and_then(value_in).map(|status: ServerStatus| status.id).or(Err(error))
+                    block_on(self.pool.to(server).call(&rpc::GetServerStatus.into(), self.timeout));
+                response.and_then(rpc::GetServerStatus::decode).map(|status| status.id).or(Err(error))
             }
             found => found,
         }

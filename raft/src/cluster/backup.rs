@@ -17,21 +17,26 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Read, Write},
+    io,
+    io::{Read as _, Write},
+    sync::Arc,
     time::Duration,
 };
 
-use super::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT};
 use crate::{
-    admin::ClusterStatus,
+    admin::{ClusterStatus, rpc},
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
     client::Download,
     consensus::{NodeId, WriteSnapshotFn},
-    env::{self, Instant, thread},
+    env,
+    env::{Instant, thread},
     group::GroupId,
+    health::Kind,
     node::{Export, Outcome, RefusalReason, Ticket},
     protocol::PeerRequest,
-    task::{block_on, join_all, sleep, timeout, until},
+    replica::Replicas,
+    task::{block_on, sleep, timeout, until},
     util::backoff::Backoff,
 };
 
@@ -41,20 +46,34 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest and the longest time between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-impl ClusterAgent {
+/// Takes backups, and copies states for those that other servers take.
+pub(crate) struct Backups {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+}
+
+impl Backups {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
+        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+    }
+
     /// Copies all groups that are available, after it has waited for the others.
     fn take_cut(&self) -> Result<(Sources, Cut), String> {
-        let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, self.context.seed));
+        let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, env::random_u64()));
         loop {
             let waited = begin.elapsed();
-            let servers = block_on(self.running_servers(self.servers()));
-            let servers = servers.into_iter().chain([self.context.server]).collect();
+            let servers = block_on(self.peers.running_servers(self.servers()));
+            let servers = servers.into_iter().chain([self.metadata.server]).collect();
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
                 Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
-                    let cause = self.explain(group, refusal, &self.collect_status(PROBE_TIMEOUT));
+                    let cause = self.explain(group, refusal, &self.peers.collect_status(PROBE_TIMEOUT));
                     (
-                        format!("no server has a current state of {}: {cause}", self.describe(group)),
+                        format!(
+                            "no server has a current state of {}: {cause}",
+                            self.metadata.describe(group)
+                        ),
                         Duration::ZERO,
                     )
                 }
@@ -66,7 +85,7 @@ impl ClusterAgent {
                     }
                 }
             };
-            if waited >= TIMEOUT || self.stop_reason().is_some() {
+            if waited >= TIMEOUT || self.replicas.stop_reason().is_some() {
                 return Err(problem);
             }
             // So commands are held back for a third of the time at most.
@@ -78,20 +97,20 @@ impl ClusterAgent {
     pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError> {
         let (sources, Cut { local, remote }) = self.take_cut().map_err(io::Error::other)?;
         let cluster = Manifest {
-            cluster: self.context.initial_members.cluster(),
+            cluster: self.metadata.initial_members.cluster(),
             clock_ms: env::unix_millis(),
-            servers: self.context.metadata.latest_addresses(),
+            servers: self.metadata.latest_addresses(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: Vec::new(),
         };
-        let metadata = self.context.metadata.read().clone();
+        let metadata = self.metadata.snapshot();
         let mut backup = BackupWriter::begin(output, &cluster)?;
         local.add_to(&mut backup)?;
         remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
         let status = if sources.unavailable.is_empty() {
             ClusterStatus::default()
         } else {
-            self.collect_status(PROBE_TIMEOUT)
+            self.peers.collect_status(PROBE_TIMEOUT)
         };
         for (group, reason) in
             sources.unavailable.iter().filter(|(group, _)| !metadata.groups.was_removed(**group))
@@ -146,23 +165,16 @@ const fn needs_operator(reason: RefusalReason) -> bool {
     matches!(reason, RefusalReason::StateMachineFailed { .. })
 }
 
-impl ClusterAgent {
+impl Backups {
     /// Returns all groups, including that of the metadata.
     fn all_groups(&self) -> BTreeSet<GroupId> {
-        self.context
-            .metadata
-            .read()
-            .groups
-            .groups()
-            .map(|(group, _)| group)
-            .chain([GroupId::METADATA])
-            .collect()
+        self.metadata.snapshot().groups.groups().map(|(group, _)| group).chain([GroupId::METADATA]).collect()
     }
 
     /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
     async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<NodeId>) -> Sources {
         let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
-        let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.context.server);
+        let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.metadata.server);
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
             let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
             // A restore needs the metadata before all other groups.
@@ -172,8 +184,9 @@ impl ClusterAgent {
             if groups.is_empty() {
                 continue;
             }
-            let blockers: Vec<_> = self
-                .ask(server, PeerRequest::CanExport(groups.clone()), RESPONSE_TIMEOUT)
+            let blockers = self
+                .peers
+                .call(server, rpc::CanExport(groups.clone()), RESPONSE_TIMEOUT)
                 .await
                 .unwrap_or_default();
             for (group, blocker) in groups.into_iter().zip(blockers) {
@@ -197,7 +210,7 @@ impl ClusterAgent {
     }
 
     fn is_placed_on(&self, group: GroupId, server: NodeId) -> bool {
-        let metadata = self.context.metadata.read();
+        let metadata = self.metadata.snapshot();
         let placement = metadata.groups.group(group);
         placement.is_none_or(|placement| placement.replica_on(server).is_some())
     }
@@ -207,7 +220,7 @@ impl ClusterAgent {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
-        if sources.len() == 2 && sources.on(self.context.server).len() == 2 && is_listed_exactly(sources) {
+        if sources.len() == 2 && sources.on(self.metadata.server).len() == 2 && is_listed_exactly(sources) {
             // The main group alone needs no pause. After the copy, the metadata are current, and show whether it is still alone.
             let (cut, _) = self.copy_states(sources)?;
             return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
@@ -221,19 +234,17 @@ impl ClusterAgent {
             None => Ok(cut),
             Some((group, _)) => Err(format!(
                 "{} has not paused its commands. Check that all servers can reach each other, and are not overloaded",
-                self.describe(group)
+                self.metadata.describe(group)
             )),
         }
     }
 
     /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
     async fn pause_servers(&self, servers: &BTreeSet<NodeId>, time: Duration) -> BTreeMap<GroupId, u64> {
-        let request = PeerRequest::Pause { millis: u32::try_from(time.as_millis()).unwrap_or(u32::MAX) };
-        let pause = |server| self.ask::<Vec<(GroupId, u64)>>(server, request.clone(), PAUSE_MAX * 3 / 4);
+        let request = rpc::Pause(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        let replies = self.peers.call_all(servers.iter().copied(), request, PAUSE_MAX * 3 / 4).await;
         let mut committed = BTreeMap::new();
-        for (group, index) in
-            join_all(servers.iter().copied().map(pause)).await.into_iter().flatten().flatten()
-        {
+        for (group, index) in replies.into_values().flatten() {
             let known = committed.entry(group).or_insert(index);
             *known = index.max(*known);
         }
@@ -247,7 +258,7 @@ impl ClusterAgent {
         servers: &BTreeSet<NodeId>,
         committed: &BTreeMap<GroupId, u64>,
     ) -> Result<(), String> {
-        if timeout(PAUSE_MAX, self.sync_metadata()).await != Some(true) {
+        if timeout(PAUSE_MAX, self.metadata.sync()).await != Some(true) {
             return Err("the metadata have no leader".to_owned());
         }
         let mut groups = self.all_groups();
@@ -261,20 +272,37 @@ impl ClusterAgent {
         groups.retain(|group| !has_no_entry(group));
         let new = self.find_sources(&groups, servers).await;
         sources.found.extend(new.found);
-        new.unavailable.keys().next().map_or(Ok(()), |group| Err(format!("{} is new", self.describe(*group))))
+        new.unavailable
+            .keys()
+            .next()
+            .map_or(Ok(()), |group| Err(format!("{} is new", self.metadata.describe(*group))))
+    }
+
+    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
+    fn explain(&self, group: GroupId, reason: RefusalReason, status: &ClusterStatus) -> String {
+        let reason = if reason == RefusalReason::Stopped { RefusalReason::NoLeader } else { reason };
+        let name = Some(self.metadata.name_of(group));
+        let mut conditions =
+            status.servers.values().flat_map(|server| server.conditions.iter().map(|it| (server.id, it)));
+        match conditions.find(|(_, it)| {
+            it.kind == Kind::DiskStalled || (it.kind == Kind::ReplicaStalled && it.group == name)
+        }) {
+            Some((server, stall)) if reason.is_retryable() => format!("{server} says: {}", stall.message),
+            _ => reason.to_string(),
+        }
     }
 
     /// Returns the ids of all servers.
     fn servers(&self) -> BTreeSet<NodeId> {
-        self.context.metadata.latest_addresses().into_keys().collect()
+        self.metadata.latest_addresses().into_keys().collect()
     }
 
     /// Has all sources copy their states at the same time. Also returns the last index in each copy.
     fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
-        let own = self.context.server;
+        let own = self.metadata.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
         let begin = |server: &NodeId| {
-            self.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
+            self.peers.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
         };
         let mut remote =
             others.iter().map(begin).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
@@ -298,18 +326,19 @@ const PAUSE_MAX: Duration = Duration::from_secs(4);
 struct Exports(Vec<(GroupManifest, WriteSnapshotFn)>);
 
 // What each server does for a backup: it pauses its replicas, and copies their states.
-impl ClusterAgent {
+impl Backups {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
     pub(crate) async fn export_blockers(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
         let stopped = || Ticket::refused(RefusalReason::Stopped);
-        let barrier = |group: &GroupId| self.replica(*group).map_or_else(stopped, |it| it.read_barrier());
+        let barrier =
+            |group: &GroupId| self.replicas.get(*group).map_or_else(stopped, |it| it.read_barrier());
         let (barriers, mut end): (Vec<_>, _) =
             (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
         let mut blockers = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
             blockers.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => self
-                    .context
+                    .replicas
                     .failures
                     .of(*group)
                     .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
@@ -324,7 +353,7 @@ impl ClusterAgent {
     /// commit indexes after the earlier commands.
     pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
         let time = time.min(PAUSE_MAX);
-        let replicas = self.replicas();
+        let replicas = self.replicas.all();
         let tickets: Vec<_> =
             replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
         // A replica answers after half of the time, unless its state machine blocks it.
@@ -339,14 +368,14 @@ impl ClusterAgent {
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
-        let begin = |group: &GroupId| Some((*group, self.replica(*group)?.node.export()));
+        let begin = |group: &GroupId| Some((*group, self.replicas.get(*group)?.node.export()));
         let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
         let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
         for (group, ticket) in tickets {
             let problem = match until(&mut end, ticket).await {
                 Some(Outcome::Applied(Export { last, write, .. })) => {
                     let (index, term, state_version) =
-                        (last.index.0, last.term.0, self.context.versions.active(group));
+                        (last.index.0, last.term.0, self.replicas.versions.active(group));
                     let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
                     exports.push((manifest, write));
                     continue;
@@ -355,7 +384,7 @@ impl ClusterAgent {
                 Some(Outcome::Unknown(reason)) => reason.to_string(),
                 None => "its state machine does not answer".to_owned(),
             };
-            return Err(format!("{} cannot be copied: {problem}", self.describe(group)));
+            return Err(format!("{} cannot be copied: {problem}", self.metadata.describe(group)));
         }
         Ok(Exports(exports))
     }
@@ -372,7 +401,7 @@ impl ClusterAgent {
 
     /// Returns the manifest of a group with nothing but its id and its name.
     fn empty_manifest(&self, group: GroupId) -> GroupManifest {
-        GroupManifest { id: group, name: self.name_of(group), ..GroupManifest::default() }
+        GroupManifest { id: group, name: self.metadata.name_of(group), ..GroupManifest::default() }
     }
 }
 

@@ -1,84 +1,130 @@
-//! Serves the requests of servers that join the cluster or have moved.
+//! Adds servers to the table of members, and records their new addresses.
 
-use super::{ClusterAgent, startup::check_clocks};
+use std::{sync::Arc, time::Duration};
+
+use slog::info;
+
+use super::{
+    MetadataStore, Peers, RESPONSE_TIMEOUT,
+    reconciler::{pause, when},
+    startup::check_clocks,
+};
 use crate::{
-    consensus::NodeId,
+    env,
     group::GroupId,
+    health::{Conditions, event},
     metadata::{MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember},
     node::RefusalReason,
-    protocol::Response,
-    replica::ServerContext,
+    protocol::Rejection,
+    task::timeout,
+    util::backoff::Backoff,
 };
 
-/// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
-/// so it learns that here.
-pub(crate) fn serve_announce(context: &ServerContext, server: NodeId, address: &str) -> Response {
-    if context.metadata.read().members.was_removed(server) {
-        return Response::Removed;
-    }
-    context.metadata.on_announce(server, address);
-    Response::of(&(context.server, context.metadata.latest_addresses()))
+/// The shortest and the longest pause before a server registers itself again. The pause is not shortened after a success,
+/// because two servers with copies of the same directory would replace each other's address all the time.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// Registers the servers that join, and this one if it has moved.
+pub(crate) struct Registrar {
+    metadata: Arc<MetadataStore>,
+    peers: Arc<Peers>,
+    conditions: Conditions,
 }
 
-impl ClusterAgent {
+impl Registrar {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>, conditions: &Conditions) -> Self {
+        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), conditions: conditions.clone() }
+    }
+
+    /// Writes the address of this server into the metadata whenever they have another one.
+    pub(crate) async fn run(&self, address: &str, dir_id: u64) {
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        let has_moved = || {
+            self.metadata
+                .snapshot()
+                .members
+                .get(self.metadata.server)
+                .is_some_and(|own| own.address != address)
+        };
+        loop {
+            when(|| (self.metadata.has_synced() && has_moved() && self.metadata.has_leader()).then_some(()))
+                .await;
+            match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address, dir_id))).await {
+                Some(Ok(_)) => {
+                    info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
+                }
+                Some(Err(Rejection::Failed(reason))) => {
+                    event!(
+                        self.conditions,
+                        "address_taken",
+                        "this server cannot register its address: {reason}"
+                    );
+                }
+                _ => {}
+            }
+            pause(pauses.next()).await;
+        }
+    }
+
     /// [Registers](Self::register) another server, if its clock is right.
-    pub(crate) async fn serve_join(&self, new_member: NewMember, clock_ms: u64) -> Response {
+    pub(crate) async fn serve_join(
+        &self,
+        new_member: NewMember,
+        clock_ms: u64,
+    ) -> Result<MemberInfo, Rejection> {
         match check_clocks(clock_ms) {
             Ok(()) => self.register(new_member).await,
-            Err(apart) => Response::Failed(format!(
+            Err(apart) => Err(Rejection::Failed(format!(
                 "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
-            )),
+            ))),
         }
     }
 
     /// Adds a server to the table of members, or updates its address. Returns the information with which it can start.
-    pub(super) async fn register(&self, new_member: NewMember) -> Response {
-        if !self.sync_metadata().await {
-            return Response::refused(RefusalReason::NoLeader);
+    async fn register(&self, new_member: NewMember) -> Result<MemberInfo, Rejection> {
+        if !self.metadata.sync().await {
+            return Err(RefusalReason::NoLeader.into());
         }
-        if let Some(response) = self.check_registration(&new_member).await {
-            return response;
-        }
-        let outcome = self.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
-        self.response_of(outcome, |replies| match replies[..] {
-            [MetadataReply::Members(MemberReply::Registered { node })] => Response::of(&self.member_info(node)),
-            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Response::Failed(format!(
+        self.check_registration(&new_member).await?;
+        let outcome =
+            self.metadata.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
+        match self.metadata.result_of(outcome)?.map_err(Rejection::Failed)?[..] {
+            [MetadataReply::Members(MemberReply::Registered { node })] => Ok(self.member_info(node)),
+            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::Failed(format!(
                 "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
                 `take_over`; if it is another server, use another address for this one"
-            )),
-            [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Response::Removed,
-            _ => Response::NotUnderstood,
-        })
+            ))),
+            [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(Rejection::Removed),
+            _ => Err(Rejection::Unknown),
+        }
     }
 
-    /// Returns a refusal if the registration would take the address or the place of a server that is running.
-    async fn check_registration(&self, new_member: &NewMember) -> Option<Response> {
+    /// Fails if the registration would take the address or the place of a server that is running.
+    async fn check_registration(&self, new_member: &NewMember) -> Result<(), Rejection> {
         let NewMember { address, dir_id, .. } = new_member;
-        let (known, other) = {
-            let members = &self.context.metadata.read().members;
-            (members.node_of(*dir_id), members.node_at(address)?)
-        };
-        if known == Some(other) || !self.is_running(GroupId::METADATA, other).await {
-            return None;
+        let members = &self.metadata.snapshot().members;
+        let Some(other) = members.node_at(address) else { return Ok(()) };
+        let known = members.node_of(*dir_id);
+        if known == Some(other) || !self.peers.is_running(GroupId::METADATA, other).await {
+            return Ok(());
         }
-        if self.context.metadata.address_of(other).as_ref() == Some(address) {
-            return Some(Response::Failed(format!(
+        if self.metadata.address_of(other).as_ref() == Some(address) {
+            return Err(Rejection::Failed(format!(
                 "{other} is running at {address}: give each server its own address, and check `advertise`"
             )));
         }
         // The other server has moved, and will register its new address in a moment. Until then, the table would take
         // a new server at the old address for its successor.
-        known.is_none().then(|| Response::refused(RefusalReason::NoLeader))
+        if known.is_none() { Err(RefusalReason::NoLeader.into()) } else { Ok(()) }
     }
 
     /// Returns the information with which the server that was registered as `node` starts.
     fn member_info(&self, node: u64) -> MemberInfo {
-        let addresses = self.context.metadata.latest_addresses();
-        let skipped =
-            self.context.metadata.read().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());
+        let addresses = self.metadata.latest_addresses();
+        let skipped = self.metadata.snapshot().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());
         MemberInfo {
             node,
-            initial_members: self.context.initial_members.clone(),
+            initial_members: self.metadata.initial_members.clone(),
             addresses,
             skipped: skipped.unwrap_or_default(),
         }

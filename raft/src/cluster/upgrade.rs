@@ -12,50 +12,104 @@
 //! A server may still run an older program then, for example if it was rolled back after its answer. It stops at the
 //! entry, or at a later snapshot, before it applies anything of the new version.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{ClusterAgent, PROBE_TIMEOUT, reconciler::desired_members};
+use super::{
+    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
+    membership::desired_members,
+    reconciler::{pause, tick},
+};
 use crate::{
+    admin::rpc,
     consensus::NodeId,
+    env,
     group::{GroupId, server_of},
+    health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand},
-    protocol::{PeerRequest, VersionSupport},
+    protocol::VersionSupport,
+    replica::Replicas,
     sessions::SystemCommand,
+    task::timeout,
+    util::backoff::Backoff,
 };
 
-impl ClusterAgent {
+/// The shortest and the longest pause before the other servers are asked again which versions they support.
+const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+
+/// Begins new versions in the groups that this server leads.
+pub(crate) struct Upgrader {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    conditions: Conditions,
+}
+
+impl Upgrader {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        conditions: &Conditions,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            conditions: conditions.clone(),
+        }
+    }
+
+    pub(crate) async fn run(&self) {
+        let mut pauses = Backoff::new(UPGRADE_PAUSE.0, UPGRADE_PAUSE.1, env::random_u64());
+        loop {
+            while self.outdated_groups().is_empty() {
+                self.conditions.clear(Kind::UpgradeDelayed);
+                tick().await;
+            }
+            let blocked = self
+                .upgrade()
+                .await
+                .map(|reason| format!("a new version of the state cannot begin yet: {reason}"));
+            if blocked.is_none() {
+                pauses.reset();
+            }
+            self.conditions.set(Kind::UpgradeDelayed, blocked);
+            pause(pauses.next()).await;
+        }
+    }
+
     /// Returns the groups that this server leads, and whose state its program supports in a later version than the active
     /// one. Leaves out those that cannot begin a version because of a failure.
-    pub(super) fn outdated_groups(&self) -> Vec<GroupId> {
-        let mut outdated = self.context.versions.outdated();
+    fn outdated_groups(&self) -> Vec<GroupId> {
+        let mut outdated = self.replicas.versions.outdated();
         outdated.retain(|group| {
-            self.replica(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
+            self.replicas.get(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
         });
         outdated
     }
 
     /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason if that is
     /// not the latest version of this program for one of them.
-    pub(super) async fn upgrade(&self) -> Option<String> {
+    async fn upgrade(&self) -> Option<String> {
         // A server that was just started may not have applied the command yet that has switched to the version.
-        if !self.sync_metadata().await {
+        if !self.metadata.sync().await {
             return Some("the metadata have no leader".to_owned());
         }
-        let (versions, groups) = (&self.context.versions, self.outdated_groups());
+        let (versions, groups) = (&self.replicas.versions, self.outdated_groups());
         let known = versions.support(&groups).into_iter().map(|support| support.known);
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
         let mut servers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
             // This includes servers that are joining, because they have already checked whether their programs are new
             // enough.
-            let desired = desired_members(&self.context.metadata.read(), group).unwrap_or_default();
+            let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
             for node in desired.all() {
                 servers.entry(server_of(node)).or_default().push(group);
             }
         }
         let mut blocker = None;
         for (server, groups) in &servers {
-            let Some(supported) = self.versions_on(*server, groups).await else {
+            let Some(supported) = versions_on(&self.peers, *server, groups).await else {
                 blocker = Some(format!("{server} does not answer"));
                 agreed.retain(|group, _| !groups.contains(group));
                 continue;
@@ -71,47 +125,55 @@ impl ClusterAgent {
         for (group, version) in agreed {
             // If this command is lost, the leader repeats it.
             let command = SystemCommand::BeginVersion(version).encode_plain();
-            drop(self.replica(group).map(|replica| replica.submit(command)));
+            drop(self.replicas.get(group).map(|replica| replica.submit(command)));
         }
         blocker
     }
 
-    /// Returns the command that reports the versions of this program, if the metadata have other ones. A new group begins with
-    /// the latest version that all its servers have reported.
-    pub(super) fn unreported_versions(&self) -> Option<MetadataCommand> {
-        let (node, versions) = (self.context.server, self.context.versions.types.lock().clone());
-        let is_new = self.context.metadata.read().members.get(node)?.versions != versions;
-        is_new.then_some(MetadataCommand::Members(MemberChange::ReportVersions { node: node.0, versions }))
-    }
-
-    /// Checks whether a group can get a replica on `server`. The program there must support the version of the state
-    /// that the replicas of the `members` need. If not, returns what to do.
-    ///
-    /// A server that does not respond is not refused, because it may only be down for a moment.
-    pub(super) async fn check_version(
-        &self,
-        group: GroupId,
-        members: &[NodeId],
-        server: NodeId,
-    ) -> Result<(), String> {
-        let mut needed = 1;
-        for member in members {
-            let support = self.versions_on(server_of(*member), &[group]).await;
-            needed = needed.max(support.map_or(1, |support| support[0].needed));
+    /// Reports the versions of this program whenever the metadata have other ones. A new group begins with the
+    /// latest version that all its servers have reported.
+    pub(crate) async fn report_versions(&self) {
+        let node = self.metadata.server;
+        loop {
+            let versions = self.replicas.versions.types.lock().clone();
+            let is_new =
+                self.metadata.snapshot().members.get(node).is_some_and(|own| own.versions != versions);
+            if is_new && self.metadata.has_synced() && self.metadata.has_leader() {
+                let command =
+                    MetadataCommand::Members(MemberChange::ReportVersions { node: node.0, versions });
+                timeout(RESPONSE_TIMEOUT, self.metadata.propose(&[command])).await;
+            }
+            tick().await;
         }
-        match self.versions_on(server, &[group]).await.map(|support| support[0].known) {
-            Some(known) if known < needed => Err(format!(
-                "the group needs version {needed} of its state, and the program on {server} supports it only up to \
+    }
+}
+
+/// Checks whether a group can get a replica on `server`. The program there must support the version of the state
+/// that the replicas of the `members` need. If not, returns what to do.
+///
+/// A server that does not respond is not refused, because it may only be down for a moment.
+pub(super) async fn check_version(
+    peers: &Peers,
+    group: GroupId,
+    members: &[NodeId],
+    server: NodeId,
+) -> Result<(), String> {
+    let mut needed = 1;
+    for member in members {
+        let support = versions_on(peers, server_of(*member), &[group]).await;
+        needed = needed.max(support.map_or(1, |support| support[0].needed));
+    }
+    match versions_on(peers, server, &[group]).await.map(|support| support[0].known) {
+        Some(known) if known < needed => Err(format!(
+            "the group needs version {needed} of its state, and the program on {server} supports it only up to \
                 version {known}: start a later program there, which must start this group too"
-            )),
-            _ => Ok(()),
-        }
+        )),
+        _ => Ok(()),
     }
+}
 
-    /// Returns the versions of each of these groups on a server, or `None` if it does not respond.
-    async fn versions_on(&self, server: NodeId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
-        let versions: Vec<_> =
-            self.ask(server, PeerRequest::Versions(groups.to_vec()), PROBE_TIMEOUT).await?;
-        (versions.len() == groups.len()).then_some(versions)
-    }
+/// Returns the versions of each of these groups on a server, or `None` if it does not respond.
+async fn versions_on(peers: &Peers, server: NodeId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
+    let versions = peers.call(server, rpc::GetVersions(groups.to_vec()), PROBE_TIMEOUT).await.ok()?;
+    (versions.len() == groups.len()).then_some(versions)
 }

@@ -3,18 +3,25 @@
 //! A replica whose state has changed adds a `Digest` entry to the log after a while. Each server that has computed its digest there
 //! fetches those of the others, and remembers the result in memory. After a restart, its replicas are compared again.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+};
 
-use super::{ClusterAgent, PROBE_TIMEOUT};
+use super::{
+    MetadataStore, PROBE_TIMEOUT, Peers,
+    reconciler::{tick, tick_with},
+};
 use crate::{
     NodeId,
     admin::Comparison,
-    group::GroupId,
+    env::sync::Mutex,
+    group::{GroupId, server_of},
     metrics::Encoder,
-    protocol::Response,
-    replica::Replica,
+    protocol::Rejection,
+    replica::Replicas,
     sessions::SystemCommand,
-    task::{join_all, timeout},
+    task::timeout,
 };
 
 /// The maximum number of differences in a status and in the metrics.
@@ -27,9 +34,9 @@ pub(super) const ADVICE: &str = "correct what is not deterministic in the state 
 
 /// The results of the comparisons in which this server has taken part.
 #[derive(Default)]
-pub(super) struct CheckResults {
+struct CheckResults {
     /// The last index at which each replica was equal to the others.
-    pub(super) equal_at: BTreeMap<GroupId, u64>,
+    equal_at: BTreeMap<GroupId, u64>,
     /// The comparison that has first shown the current difference in each group.
     differences: BTreeMap<GroupId, Comparison>,
     equal: u64,
@@ -62,30 +69,62 @@ impl CheckResults {
     }
 }
 
-impl ClusterAgent {
-    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later one.
-    pub(super) async fn add_digest_entry(&self, replica: &Replica) -> Response {
-        let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
-        let latest = |_| {
-            self.context
-                .digests
-                .of(replica.group)
-                .last()
-                .map_or(Response::Unknown, |it| Response::of(&it.index))
-        };
-        outcome.map_or(Response::Unknown, |outcome| self.response_of(outcome, latest))
+/// Compares the replicas on this server with the others.
+pub(crate) struct Verifier {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    results: Mutex<CheckResults>,
+}
+
+impl Verifier {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            results: Mutex::default(),
+        }
     }
 
-    /// Compares the new digests of this server with those of the others. Then begins the next comparison, if one is due.
-    pub(super) async fn compare_due(&self) {
-        let digests = &self.context.digests;
-        // A server that hangs delays each comparison, and replicas keep only their last few digests.
-        while let fresh @ [_, ..] = &digests.take_fresh()[..] {
-            join_all(fresh.iter().map(|group| self.compare(*group))).await;
+    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later one.
+    pub(crate) async fn add_digest_entry(&self, group: GroupId) -> Result<u64, Rejection> {
+        let replica = self.replicas.running(group).filter(|replica| replica.group != GroupId::METADATA);
+        let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;
+        let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
+        let _response = self.metadata.result_of(outcome.ok_or(Rejection::Unknown)?)?;
+        Ok(self.replicas.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
+    }
+
+    /// Compares the new digests of this server with those of the others. A digest that never ends delays only
+    /// its own group.
+    pub(crate) async fn compare_fresh(&self) {
+        let mut fresh = BTreeSet::new();
+        let mut running = BTreeMap::new();
+        loop {
+            fresh.extend(self.replicas.digests.take_fresh());
+            fresh.retain(|group| {
+                let Entry::Vacant(entry) = running.entry(*group) else { return true };
+                entry.insert(Box::pin(self.compare(*group)));
+                false
+            });
+            tick_with(&mut running).await;
         }
-        let due = digests.take_due(|group| self.replica(group).is_some_and(|replica| replica.leads()));
+    }
+
+    /// Has the replicas of one group after the other compute their digests, if they have changed.
+    pub(crate) async fn run(&self) {
+        loop {
+            tick().await;
+            self.begin_if_due().await;
+        }
+    }
+
+    async fn begin_if_due(&self) {
+        let digests = &self.replicas.digests;
+        let due = digests.take_due(|group| self.replicas.get(group).is_some_and(|replica| replica.leads()));
         let Some(replica) =
-            due.and_then(|group| self.running_replica(group)).filter(|it| it.failed_at().is_none())
+            due.and_then(|group| self.replicas.running(group)).filter(|it| it.failed_at().is_none())
         else {
             return;
         };
@@ -95,34 +134,41 @@ impl ClusterAgent {
         }
         // The digest cancels this, unless the entry is lost.
         digests.repeat_later(replica.group);
-        self.add_digest_entry(&replica).await;
+        let _index = self.add_digest_entry(replica.group).await;
     }
 
     /// Compares the replicas of a group at the latest digest of this server, and records the result.
     async fn compare(&self, group: GroupId) {
-        let Some(replica) = self.running_replica(group) else { return };
-        let index = self.context.digests.of(group).last().map_or(0, |digest| digest.index);
-        let (admin, addresses) = (self.admin(PROBE_TIMEOUT), self.addresses_of(&replica));
+        let Some(replica) = self.replicas.running(group) else { return };
+        let index = self.replicas.digests.of(group).last().map_or(0, |digest| digest.index);
+        let Some(admin) = self.peers.admin(PROBE_TIMEOUT) else { return };
+        let address = |node| (server_of(node), self.metadata.address_of(node).unwrap_or_default());
+        let addresses = BTreeMap::from_iter(replica.node.status().core.membership.members().map(address));
         let replicas = admin.replicas(addresses.clone(), group).await;
-        let comparison = admin.compare(group, &self.name_of(group), index, replicas, &addresses).await;
-        let (own, mut results) = (self.context.server, self.results.lock());
+        let comparison =
+            admin.compare(group, &self.metadata.name_of(group), index, replicas, &addresses).await;
+        let (own, mut results) = (self.metadata.server, self.results.lock());
         // The replica may have left meanwhile.
-        if self.replica(group).is_some() {
+        if self.replicas.get(group).is_some() {
             results.record(group, own, &comparison);
         }
         if results.differences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
-            self.context.digests.repeat_later(group);
+            self.replicas.digests.repeat_later(group);
         }
     }
 
     /// Forgets the comparisons of a replica that has left this server.
-    pub(super) fn forget_comparisons(&self, group: GroupId) {
-        self.context.digests.forget(group);
+    pub(super) fn forget(&self, group: GroupId) {
         let mut results = self.results.lock();
         results.equal_at.remove(&group);
         results.differences.remove(&group);
+    }
+
+    /// Returns the last index at which the replica was equal to the others, or 0.
+    pub(super) fn equal_at(&self, group: GroupId) -> u64 {
+        self.results.lock().equal_at.get(&group).copied().unwrap_or(0)
     }
 
     /// Returns the first of the differences that are known to this server.
@@ -140,7 +186,7 @@ impl ClusterAgent {
         let help = "Groups with a replica on this server whose replicas have different states";
         out.gauge("quorate_groups_differing", help, differing as u64);
         let help = "Replicas on this server that are never compared, because their states supply no digest";
-        out.gauge("quorate_replicas_without_digest", help, self.context.digests.without_digest());
+        out.gauge("quorate_replicas_without_digest", help, self.replicas.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };

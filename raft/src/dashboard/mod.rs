@@ -15,15 +15,14 @@ mod view;
 use std::{
     io,
     net::{SocketAddr, TcpListener},
-    sync::Arc,
     thread,
 };
 
 use mio::Waker;
 use slog::{Logger, error, warn};
 
-use self::{http_server::HttpServer, pages::Pages};
-use crate::cluster::ClusterAgent;
+use self::http_server::HttpServer;
+pub(crate) use self::pages::Pages;
 
 /// A running dashboard. Dropping it stops it.
 pub(crate) struct Dashboard {
@@ -33,11 +32,7 @@ pub(crate) struct Dashboard {
 }
 
 impl Dashboard {
-    pub(crate) fn start(
-        listener: TcpListener,
-        cluster: Arc<ClusterAgent>,
-        logger: Logger,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(listener: TcpListener, pages: Pages, logger: Logger) -> io::Result<Self> {
         let address = listener.local_addr()?;
         if !address.ip().to_canonical().is_loopback() {
             warn!(
@@ -47,7 +42,6 @@ impl Dashboard {
             );
         }
         let (connections, waker) = HttpServer::new(listener)?;
-        let pages = Pages::new(cluster);
         let serve = move || {
             if let Err(error) = connections.serve(pages) {
                 error!(

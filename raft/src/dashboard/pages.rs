@@ -16,10 +16,11 @@ use super::{
     view::{self, View},
 };
 use crate::{
-    cluster::ClusterAgent,
+    cluster::{MetadataStore, Reporter},
     env::{Instant, random_u64, unix_millis},
     health::Condition,
     metrics,
+    metrics::Metrics,
 };
 
 const JSON: &str = "application/json; charset=utf-8";
@@ -33,21 +34,26 @@ const SCRIPT: &str = concat!(include_str!("plots.js"), include_str!("page.js"));
 const FRESH: Duration = Duration::from_millis(900);
 
 /// Serves all pages.
-pub(super) struct Pages {
-    cluster: Arc<ClusterAgent>,
+pub(crate) struct Pages {
+    reporter: Arc<Reporter>,
+    metadata: Arc<MetadataStore>,
+    metrics: Metrics,
     history: History,
     /// The last contents of the page, and when they were computed.
     view_json: Option<(Instant, Bytes)>,
 }
 
 impl Pages {
-    pub(super) fn new(cluster: Arc<ClusterAgent>) -> Self {
-        cluster.observe();
-        Self { cluster, history: History::default(), view_json: None }
+    pub(crate) fn new(reporter: Arc<Reporter>, metadata: Arc<MetadataStore>, metrics: Metrics) -> Self {
+        reporter.observe();
+        Self { reporter, metadata, metrics, history: History::default(), view_json: None }
     }
 
     pub(super) fn tick(&mut self) {
-        self.cluster.observed().into_iter().for_each(|observed| self.history.record(unix_millis(), observed));
+        self.reporter
+            .observed()
+            .into_iter()
+            .for_each(|observed| self.history.record(unix_millis(), observed));
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
@@ -60,8 +66,8 @@ impl Pages {
     fn select(&mut self, request: &Request) -> Response {
         // Load balancers use any host name, and the names of conditions give nothing away.
         match request.path.as_str() {
-            "/livez" => return probe(self.cluster.server_status().liveness_failures()),
-            "/readyz" => return probe(self.cluster.server_status().readiness_failures()),
+            "/livez" => return probe(self.reporter.server_status().liveness_failures()),
+            "/readyz" => return probe(self.reporter.server_status().readiness_failures()),
             _ => {}
         }
         if !self.is_own_name(&request.host) {
@@ -75,11 +81,11 @@ impl Pages {
             "/" => page(),
             "/view.json" => json(self.view_json()),
             "/status.json" => {
-                json(serde_json::to_vec(&view::status(&self.cluster)).unwrap_or_default().into())
+                json(serde_json::to_vec(&view::status(&self.reporter)).unwrap_or_default().into())
             }
             "/metrics" => Response {
                 content_type: metrics::CONTENT_TYPE,
-                ..Response::text("200 OK", self.cluster.metrics.render())
+                ..Response::text("200 OK", self.metrics.render())
             },
             _ => Response::text(
                 "404 Not Found",
@@ -91,7 +97,8 @@ impl Pages {
     fn view_json(&mut self) -> Bytes {
         self.view_json.take_if(|(since, _)| since.elapsed() >= FRESH);
         let (_, view_json) = self.view_json.get_or_insert_with(|| {
-            let json = serde_json::to_vec(&View::of(&self.cluster, &self.history)).unwrap_or_default();
+            let json = serde_json::to_vec(&View::of(self.metadata.server, &self.reporter, &self.history))
+                .unwrap_or_default();
             (Instant::now(), json.into())
         });
         view_json.clone()
@@ -107,7 +114,7 @@ impl Pages {
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
         // A server that is the only one in its cluster may have no address.
         let is_server = || {
-            let addresses = self.cluster.context.metadata.addresses();
+            let addresses = self.metadata.addresses();
             !name.is_empty() && addresses.values().any(|address| name_of(address).eq_ignore_ascii_case(name))
         };
         is_address || name.eq_ignore_ascii_case("localhost") || is_server()

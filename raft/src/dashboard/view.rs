@@ -11,7 +11,7 @@ use super::history::{History, Point};
 use crate::{
     NodeId,
     admin::{ClusterStatus, Event, GroupStatus, ServerStatus},
-    cluster::ClusterAgent,
+    cluster::Reporter,
     env::unix_millis,
     group::GroupId,
 };
@@ -44,24 +44,24 @@ pub(super) struct View<'a> {
 }
 
 /// Returns the last status of the cluster. In the first seconds, that has only this server.
-pub(super) fn status(cluster: &ClusterAgent) -> ClusterStatus {
+pub(super) fn status(reporter: &Reporter) -> ClusterStatus {
     let alone = || {
-        let own = cluster.server_status();
+        let own = reporter.server_status();
         ClusterStatus::of(BTreeMap::from([(own.address.clone(), Ok(own))]))
     };
-    cluster.observed().map_or_else(alone, |(_, status)| Arc::unwrap_or_clone(status))
+    reporter.observed().map_or_else(alone, |(_, status)| Arc::unwrap_or_clone(status))
 }
 
 impl<'a> View<'a> {
-    pub(super) fn of(cluster: &ClusterAgent, history: &'a History) -> Self {
-        let (mut status, mut groups) = (status(cluster), cluster.group_statuses(GroupId::MAIN, usize::MAX));
+    pub(super) fn of(own: NodeId, reporter: &Reporter, history: &'a History) -> Self {
+        let (mut status, mut groups) = (status(reporter), reporter.group_statuses(GroupId::MAIN, usize::MAX));
         let (events, group_count, summary) =
             (take_events(status.servers.values_mut()), groups.len(), status.health.to_string());
         let needs_attention =
             |group: &GroupStatus| group.is_moving || (group.applied.is_some() && group.leader.is_none());
         groups.sort_by_key(|group| (!needs_attention(group), std::cmp::Reverse(group.applied)));
         groups.truncate(GROUPS_MAX);
-        let (own, history) = (cluster.context.server, &history.points);
+        let history = &history.points;
         Self { clock_ms: unix_millis(), own, summary, status, events, groups, group_count, history }
     }
 }

@@ -19,6 +19,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::group::Placement;
@@ -36,13 +37,14 @@ pub(crate) struct PlacementTable {
     last: u32,
     /// The epoch of that group's fencing tokens. Each new group gets a greater epoch than all groups before it.
     epoch: u64,
-    groups: BTreeMap<GroupId, Placement>,
+    /// The maps that grow with the groups are persistent, so that a copy of the table is cheap.
+    groups: RedBlackTreeMapSync<GroupId, Placement>,
     /// The ids of the groups, by their names.
     #[serde(skip)]
-    names: BTreeMap<String, GroupId>,
+    names: RedBlackTreeMapSync<String, GroupId>,
     /// The groups that do not have their desired members yet.
     #[serde(skip)]
-    converging: BTreeSet<GroupId>,
+    converging: RedBlackTreeSetSync<GroupId>,
     /// The number of replicas on each server.
     #[serde(skip)]
     loads: BTreeMap<u64, usize>,
@@ -336,9 +338,10 @@ impl PlacementTable {
 
     /// Removes a placement so that it can be changed, and updates the fields that are computed from the placements.
     fn take(&mut self, group: GroupId) -> Option<Placement> {
-        let placement = self.groups.remove(&group)?;
-        self.names.remove(&placement.name);
-        let was_converging = self.converging.remove(&group);
+        let placement = self.groups.get(&group)?.clone();
+        self.groups.remove_mut(&group);
+        self.names.remove_mut(&placement.name);
+        let was_converging = self.converging.remove_mut(&group);
         debug_assert_ne!(was_converging, placement.is_converged, "the index of converging groups is wrong");
         for node in placement.replicas() {
             let server = server_of(node).0;
@@ -352,15 +355,15 @@ impl PlacementTable {
     }
 
     fn put(&mut self, group: GroupId, placement: Placement) {
-        self.names.insert(placement.name.clone(), group);
+        self.names.insert_mut(placement.name.clone(), group);
         if !placement.is_converged {
-            self.converging.insert(group);
+            self.converging.insert_mut(group);
         }
         for node in placement.replicas() {
             *self.loads.entry(server_of(node).0).or_default() += 1;
         }
-        let replaced = self.groups.insert(group, placement);
-        debug_assert!(replaced.is_none(), "a placement is taken out before it is changed");
+        debug_assert!(!self.groups.contains_key(&group), "a placement is taken out before it is changed");
+        self.groups.insert_mut(group, placement);
     }
 }
 

@@ -94,6 +94,37 @@ pub(crate) enum Response {
     Removed,
 }
 
+/// Why a server does not return what was requested. Each variant becomes the [`Response`] of the same name.
+pub(crate) enum Rejection {
+    Refused { reason: RefusalReason, redirect: Option<String> },
+    Unknown,
+    Failed(String),
+    InProgress(String),
+    NoReplica,
+    GroupRemoved,
+    Removed,
+}
+
+impl From<RefusalReason> for Rejection {
+    fn from(reason: RefusalReason) -> Self {
+        Self::Refused { reason, redirect: None }
+    }
+}
+
+impl From<Rejection> for Response {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Refused { reason, redirect } => Self::Refused { reason, redirect },
+            Rejection::Unknown => Self::Unknown,
+            Rejection::Failed(reason) => Self::Failed(reason),
+            Rejection::InProgress(text) => Self::InProgress(text),
+            Rejection::NoReplica => Self::NoReplica,
+            Rejection::GroupRemoved => Self::GroupRemoved,
+            Rejection::Removed => Self::Removed,
+        }
+    }
+}
+
 /// The id of a response that belongs to no request.
 pub(crate) const NOTICE_ID: u64 = u64::MAX;
 

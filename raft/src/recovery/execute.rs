@@ -10,7 +10,6 @@ use super::{
     inspect::{DataDirReport, GroupDataReport, PORTION_BYTES},
     plan::{GroupPlan, RecoveryPlan},
 };
-use crate::repair::export_of;
 use crate::{
     consensus::{Entry, EntryId, LogIndex, Storage as _, WriteSnapshotFn},
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
@@ -18,7 +17,7 @@ use crate::{
     group::GroupId,
     log::{DiskReader, internals::OfflineLog},
     metadata::ClusterMetadata,
-    node::Export,
+    repair::export_of,
     sessions::SystemState,
 };
 

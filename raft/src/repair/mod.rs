@@ -34,9 +34,8 @@ use self::{
     plan::{DiscardReason, Step},
     voters::VoterSet,
 };
-use crate::consensus::Snapshot;
 use crate::{
-    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
+    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, Snapshot, StorageError},
     group::GroupId,
     health::{Conditions, event},
     log::{
@@ -95,7 +94,7 @@ pub(crate) struct Repairer {
     /// The groups whose last round has ended with an error.
     failed: BTreeSet<GroupId>,
     pub(crate) metrics: Arc<RepairMetrics>,
-    conditions: Conditions,
+    pub(crate) conditions: Conditions,
     pub(crate) describe: DescribeGroup,
 }
 

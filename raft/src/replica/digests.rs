@@ -28,7 +28,7 @@ const COMPUTING_MAX: (usize, usize) = (32, 2);
 /// The number of digests that a replica keeps for the others, which may be behind.
 const KEPT: usize = 4;
 
-/// The number of threads that compute digests. With two, one large state does not delay all others.
+/// The number of threads that compute digests, unless these take long.
 const THREADS: usize = 2;
 
 /// After a digest, the server begins no comparison for this many times as long as the digest has taken. So large states
@@ -55,8 +55,8 @@ pub(crate) struct Digests {
 struct State {
     /// The last digests of each replica, the oldest first.
     digests: BTreeMap<GroupId, Vec<ReplicaDigest>>,
-    /// The group of each digest that is being computed.
-    computing: Vec<GroupId>,
+    /// The group of each digest that is being computed, and when it has begun.
+    computing: Vec<(GroupId, u64)>,
     /// The groups with a digest that this server has not compared yet.
     fresh: VecDeque<GroupId>,
     /// The groups whose states have changed since their last digests, with the times at which they are due.
@@ -68,7 +68,7 @@ struct State {
 
 impl Digests {
     pub(crate) fn new(interval: Option<Duration>) -> Arc<Self> {
-        let threads = BlockingPool::new("quorate-digest".to_owned(), THREADS);
+        let threads = BlockingPool::elastic("quorate-digest".to_owned(), THREADS);
         Arc::new(Self {
             interval,
             executable: env::executable_id(),
@@ -111,16 +111,22 @@ impl Digests {
     /// interval, because its leader usually compares it first.
     pub(crate) fn take_due(&self, leads: impl Fn(GroupId) -> bool) -> Option<GroupId> {
         let (interval, now) = (self.interval?, self.after(Duration::ZERO));
+        let is_overdue = |time: u64| now >= time.saturating_add(millis(interval));
         let mut due: Vec<_> = {
             let State { due, without_digest, computing, pause_end, .. } = &mut *self.state.lock();
-            if !computing.is_empty() || now < *pause_end {
+            // A digest may never end, so it holds up other groups for one interval at most.
+            if computing.iter().any(|(_, begun)| !is_overdue(*begun)) || now < *pause_end {
                 return None;
             }
             due.retain(|group, _| !without_digest.contains(group));
-            due.iter().filter(|(_, due)| **due <= now).map(|(group, due)| (*due, *group)).collect()
+            let is_free = |group| computing.iter().all(|(other, _)| other != group);
+            due.iter()
+                .filter(|(group, due)| **due <= now && is_free(*group))
+                .map(|(group, due)| (*due, *group))
+                .collect()
         };
         due.sort_unstable();
-        let is_overdue = |due: u64| Duration::from_millis(now - due) >= interval;
+
         let (_, group) = due.into_iter().take(64).find(|(due, group)| is_overdue(*due) || leads(*group))?;
         self.state.lock().due.remove(&group);
         Some(group)
@@ -158,7 +164,7 @@ impl Digests {
         state_type: StateType,
     ) {
         let mut state = self.state.lock();
-        let own = state.computing.iter().filter(|other| **other == group).count();
+        let own = state.computing.iter().filter(|(other, _)| *other == group).count();
         let is_busy = state.computing.len() >= COMPUTING_MAX.0 || own >= COMPUTING_MAX.1;
         let digests = state.digests.entry(group).or_default();
         digests.drain(..digests.len().saturating_sub(KEPT - 1));
@@ -172,7 +178,7 @@ impl Digests {
             return self.on_changed(group);
         }
         state.due.remove(&group);
-        state.computing.push(group);
+        state.computing.push((group, self.after(Duration::ZERO)));
         drop(state);
 
         let begin = Instant::now();
@@ -202,7 +208,9 @@ impl Digests {
     fn finish(&self, group: GroupId, index: LogIndex, result: Result<StateHash, String>, took: Duration) {
         let State { digests, computing, fresh, pause_end, without_digest, .. } = &mut *self.state.lock();
         *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR)).max(*pause_end);
-        computing.iter().position(|other| *other == group).map(|position| computing.swap_remove(position));
+        if let Some(position) = computing.iter().position(|(other, _)| *other == group) {
+            computing.remove(position);
+        }
         // The state may have been replaced meanwhile.
         let Some(digest) =
             digests.get_mut(&group).and_then(|all| all.iter_mut().find(|it| it.index == index.0))
@@ -248,7 +256,7 @@ mod tests {
     #[test]
     fn a_replica_that_catches_up_takes_few_views_and_stays_due() {
         let digests = Digests::new(Some(Duration::ZERO));
-        digests.state.lock().computing = vec![GROUP; COMPUTING_MAX.1];
+        digests.state.lock().computing = vec![(GROUP, 0); COMPUTING_MAX.1];
         (1..=9).for_each(|index| digests.begin(GROUP, LogIndex(index), &InMemory(()), StateType::of::<()>()));
         assert!(digests.of(GROUP).iter().all(|digest| matches!(digest.result, Some(Err(_)))));
         assert_eq!(digests.of(GROUP).len(), KEPT);

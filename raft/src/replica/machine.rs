@@ -72,6 +72,8 @@ pub(super) struct GroupState {
     pub(super) last_at_start: LogIndex,
     /// Whether the current entry asks for a digest.
     pub(super) is_digest_due: bool,
+    /// Shows the slot that the state still exists. It is dropped last.
+    pub(super) _alive: Arc<()>,
 }
 
 /// What a state on disk has not committed or synced yet.

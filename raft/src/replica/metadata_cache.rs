@@ -18,19 +18,20 @@ use std::{
 };
 
 use crate::{
-    consensus::{NodeId, WriteSnapshotFn},
-    env::sync::{Mutex, RwLock, RwLockReadGuard},
-    group::{GroupId, server_of},
-    metadata::{ClusterMetadata, MemberInfo, MemberTable, MetadataCommand, MetadataReply},
-    node::{BoxError, UnknownCommand},
-    sessions::Reply,
+    consensus::{Membership, NodeId, WriteSnapshotFn},
+    env::sync::Mutex,
+    group::{GroupId, describe_group, server_of},
+    metadata::{ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply},
+    node::{BoxError, Outcome, Refusal, UnknownCommand},
+    protocol::Rejection,
+    sessions::{Reply, SystemState},
     transport::tcp::TcpTransport,
     typed::{DatabaseError, UserState},
     util::codec,
 };
 
 /// Receives what the metadata say about other nodes. This is the transport, except in tests.
-pub(crate) trait Peers: Send + Sync {
+pub(crate) trait PeerAddresses: Send + Sync {
     fn set_peer(&self, node: NodeId, address: &str);
     /// Refuses messages from a node that was removed from the cluster.
     fn refuse_peer(&self, node: NodeId);
@@ -38,7 +39,7 @@ pub(crate) trait Peers: Send + Sync {
     fn add_predecessor(&self, cluster: u64);
 }
 
-impl Peers for TcpTransport {
+impl PeerAddresses for TcpTransport {
     fn set_peer(&self, node: NodeId, address: &str) {
         self.set_peer(node, address);
     }
@@ -52,11 +53,23 @@ impl Peers for TcpTransport {
     }
 }
 
-/// The metadata of the cluster. Their replica changes them in place, so that a change is as cheap with
-/// ten thousand groups as with one.
+/// A replica that must run on this server.
+pub(crate) struct ReplicaSpec {
+    pub(super) node: NodeId,
+    /// The members with which the group began.
+    pub(crate) initial_members: Membership,
+    /// The epoch and the version with which it began.
+    pub(super) system: SystemState,
+    /// Whether the replica campaigns at once if the group is new.
+    pub(super) campaigns_first: bool,
+}
+
+/// The metadata of the cluster, which their replica changes.
 pub(crate) struct MetadataCache {
-    own: NodeId,
-    metadata: RwLock<ClusterMetadata>,
+    /// The id of this server.
+    pub(crate) server: NodeId,
+    pub(crate) initial_members: InitialMembers,
+    metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
     /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
@@ -67,7 +80,7 @@ pub(crate) struct MetadataCache {
     /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
     announced: Mutex<BTreeSet<NodeId>>,
     /// `None` for a server that is alone and does not listen for others.
-    peers: Option<Arc<dyn Peers>>,
+    peers: Option<Arc<dyn PeerAddresses>>,
 }
 
 /// The metadata as the state of their group.
@@ -82,7 +95,7 @@ impl UserState for Arc<MetadataCache> {
     }
 
     fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
-        let bytes = codec::encode(&*self.read());
+        let bytes = codec::encode(&*MetadataCache::snapshot(self));
         Box::new(move |output| output.write_all(&bytes))
     }
 
@@ -91,7 +104,7 @@ impl UserState for Arc<MetadataCache> {
         snapshot.read_to_end(&mut bytes)?;
         let metadata: ClusterMetadata = codec::decode(&bytes)?;
         let after: Vec<_> = metadata.groups.groups().map(|(group, _)| group).collect();
-        let before = mem::replace(&mut *self.metadata.write(), metadata);
+        let before = mem::replace(&mut *self.metadata.lock(), Arc::new(metadata));
         self.changed.lock().extend(before.groups.groups().map(|(group, _)| group).chain(after));
         self.update_peers(&before.members);
         Ok(BTreeSet::new())
@@ -100,10 +113,11 @@ impl UserState for Arc<MetadataCache> {
 
 impl MetadataCache {
     /// Returns the cache of the server at `address`, before it has applied anything.
-    pub(crate) fn new(info: &MemberInfo, address: &str, peers: Option<Arc<dyn Peers>>) -> Self {
+    pub(crate) fn new(info: &MemberInfo, address: &str, peers: Option<Arc<dyn PeerAddresses>>) -> Self {
         let cache = Self {
-            own: info.node(),
-            metadata: RwLock::new(ClusterMetadata::new(&info.initial_members)),
+            server: info.node(),
+            initial_members: info.initial_members.clone(),
+            metadata: Mutex::new(Arc::new(ClusterMetadata::new(&info.initial_members))),
             changed: Mutex::default(),
             has_synced: AtomicBool::new(false),
             book: Mutex::new([(info.node(), address.to_owned())].into()),
@@ -114,16 +128,67 @@ impl MetadataCache {
         cache
     }
 
-    /// Returns the metadata. The state machine cannot change them until the guard is dropped, so do not wait for
-    /// anything meanwhile, and do not call this again.
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, ClusterMetadata> {
-        self.metadata.read()
+    /// Returns the metadata as they are now. Later changes do not affect the result, and do not wait for it.
+    pub(crate) fn snapshot(&self) -> Arc<ClusterMetadata> {
+        Arc::clone(&self.metadata.lock())
+    }
+
+    pub(crate) fn name_of(&self, group: GroupId) -> String {
+        self.snapshot().name_of(group)
+    }
+
+    /// Names a group for an operator.
+    pub(crate) fn describe(&self, group: GroupId) -> String {
+        describe_group(&self.name_of(group))
+    }
+
+    /// Returns the replica of the group that must run on this server, if there is one.
+    pub(crate) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
+        let metadata = self.snapshot();
+        // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
+        if !group.is_named() {
+            let has_left = self.has_synced() && metadata.groups.last_replica_on(group, self.server).is_some();
+            let (initial_members, system) =
+                (self.initial_members.membership(), SystemState::new(self.initial_members.epoch(), 1));
+            return (!has_left).then_some(ReplicaSpec {
+                node: self.server,
+                initial_members,
+                system,
+                campaigns_first: false,
+            });
+        }
+        let placement = metadata.groups.group(group)?;
+        let (node, initial_members) = (placement.replica_on(self.server)?, placement.initial_members());
+        // This distributes the first leaders of many groups among the servers.
+        let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
+        let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);
+        let system = SystemState::new(placement.epoch, placement.version);
+        Some(ReplicaSpec { node, initial_members, system, campaigns_first })
+    }
+
+    /// Returns the rejection of a request for a group that has no replica on this server.
+    pub(crate) fn no_replica(&self, group: GroupId) -> Rejection {
+        let was_removed = self.snapshot().groups.was_removed(group);
+        if was_removed { Rejection::GroupRemoved } else { Rejection::NoReplica }
+    }
+
+    /// Returns the result in an outcome, or else where its client should try next.
+    pub(crate) fn result_of<T>(&self, outcome: Outcome<T>) -> Result<T, Rejection> {
+        match outcome {
+            Outcome::Applied(result) => Ok(result),
+            Outcome::Refused(Refusal { reason, leader }) => Err(Rejection::Refused {
+                reason,
+                redirect: leader.and_then(|leader| self.address_of(leader)),
+            }),
+            Outcome::Unknown(_) => Err(Rejection::Unknown),
+        }
     }
 
     /// Applies a committed command.
     pub(super) fn apply(&self, command: MetadataCommand) -> MetadataReply {
-        let before = (!matches!(command, MetadataCommand::Groups(_))).then(|| self.read().members.clone());
-        let (reply, changed) = self.metadata.write().apply(command);
+        let before =
+            (!matches!(command, MetadataCommand::Groups(_))).then(|| self.snapshot().members.clone());
+        let (reply, changed) = Arc::make_mut(&mut self.metadata.lock()).apply(command);
         self.changed.lock().extend(changed);
         before.iter().for_each(|before| self.update_peers(before));
         reply
@@ -141,10 +206,7 @@ impl MetadataCache {
 
     /// Passes the differences from the table `before` to the book and the transport.
     fn update_peers(&self, before: &MemberTable) {
-        let (members, predecessors) = {
-            let metadata = self.read();
-            (metadata.members.clone(), metadata.predecessors.clone())
-        };
+        let ClusterMetadata { members, predecessors, .. } = &*self.snapshot();
         let _changing = self.announced.lock();
         for (node, member) in members.iter() {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
@@ -156,7 +218,7 @@ impl MetadataCache {
                 self.set_peer(node, &member.address);
             }
         }
-        for node in members.removed().filter(|node| !before.was_removed(*node) && *node != self.own) {
+        for node in members.removed().filter(|node| !before.was_removed(*node) && *node != self.server) {
             self.book.lock().remove(&node);
             self.peers.iter().for_each(|peers| peers.refuse_peer(node));
         }
@@ -171,7 +233,10 @@ impl MetadataCache {
     pub(crate) fn on_announce(&self, node: NodeId, address: &str) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
         let mut announced = self.announced.lock();
-        if !address.is_empty() && self.address_of(node).is_some() && !self.read().members.was_removed(node) {
+        if !address.is_empty()
+            && self.address_of(node).is_some()
+            && !self.snapshot().members.was_removed(node)
+        {
             announced.insert(node);
             self.set_address(node, address);
         }
@@ -180,7 +245,7 @@ impl MetadataCache {
     /// Two servers cannot have the same address, and this one is certain of its own.
     fn set_address(&self, node: NodeId, address: &str) {
         let mut book = self.book.lock();
-        if node == self.own || book.get(&self.own).is_some_and(|own| own == address) {
+        if node == self.server || book.get(&self.server).is_some_and(|own| own == address) {
             book.entry(node).or_default();
             return;
         }
@@ -225,7 +290,7 @@ impl MetadataCache {
 
     /// Returns the address of each server in the table. It is empty if the server has none.
     pub(crate) fn listed_addresses(&self) -> BTreeMap<NodeId, String> {
-        self.read().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
+        self.snapshot().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
     }
 
     /// Returns the [best address](Self::address_of) of each server in the table.
@@ -243,7 +308,7 @@ impl MetadataCache {
     /// empty if none is known.
     pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
         let in_book = self.book.lock().get(&server_of(node)).cloned();
-        in_book.or_else(|| self.read().members.get(server_of(node)).map(|member| member.address.clone()))
+        in_book.or_else(|| self.snapshot().members.get(server_of(node)).map(|member| member.address.clone()))
     }
 }
 
@@ -256,7 +321,7 @@ mod tests {
     #[derive(Default)]
     struct Addresses(Mutex<BTreeMap<NodeId, String>>);
 
-    impl Peers for Addresses {
+    impl PeerAddresses for Addresses {
         fn set_peer(&self, node: NodeId, address: &str) {
             self.0.lock().insert(node, address.to_owned());
         }

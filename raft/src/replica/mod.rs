@@ -1,12 +1,13 @@
 //! The replicas on a server. The types of the user end here: the modules above this one see commands and replies only as
 //! bytes, and so are compiled once, and not again for each type of state.
 
-mod context;
+mod config;
 mod digests;
 pub(crate) mod failure;
 mod machine;
 mod metadata_cache;
 mod reads;
+mod replicas;
 mod slot;
 mod state_type;
 
@@ -17,21 +18,22 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-pub use self::context::GroupConfig;
+pub use self::config::GroupConfig;
 #[cfg(test)]
 pub(crate) use self::machine::tests as test_support;
 pub(crate) use self::{
-    context::{NodeResources, ServerContext},
     digests::Digests,
     failure::Failures,
     metadata_cache::MetadataCache,
-    reads::{ReadFailure, ReadOptions, read_threads},
-    slot::{ReplicaSlot, remove_earlier_replica},
+    reads::{ReadFailure, ReadOptions},
+    replicas::{Replicas, Runtime, Suspended},
+    slot::ReplicaSlot,
     watchers::NextChange,
 };
 use self::{
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
+    versions::Versions,
 };
 use crate::{
     consensus::{NodeId, StateRole},
@@ -41,6 +43,7 @@ use crate::{
     protocol::{Read, ReadResult, Replies},
     sessions::{SessionResponse, SessionUsage},
     task::{sleep, until},
+    util::blocking_pool::BlockingPool,
 };
 
 /// A running replica of a group.
@@ -48,7 +51,9 @@ pub(crate) struct Replica {
     pub(crate) group: GroupId,
     pub(crate) node: Handle<ReplicaMachine>,
     state_type: StateType,
-    context: Arc<ServerContext>,
+    versions: Arc<Versions>,
+    failures: Arc<Failures>,
+    read_threads: Arc<BlockingPool>,
     session_usage: Arc<Mutex<SessionUsage>>,
 }
 
@@ -68,12 +73,12 @@ impl Replica {
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
     pub(crate) fn failed_at(&self) -> Option<u64> {
-        self.context.failures.of(self.group).map(|failure| failure.index)
+        self.failures.of(self.group).map(|failure| failure.index)
     }
 
     /// Returns the version of the state that is active.
     pub(crate) fn state_version(&self) -> u32 {
-        self.context.versions.active(self.group)
+        self.versions.active(self.group)
     }
 
     /// Returns the latest version of the state that the program supports.

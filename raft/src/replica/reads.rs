@@ -86,7 +86,7 @@ impl Replica {
         }
         let (completion, result) = Completion::ticket();
         let (job, threads, node) =
-            (Job { read, completion }, Arc::clone(&self.context.read_threads), self.node.clone());
+            (Job { read, completion }, Arc::clone(&self.read_threads), self.node.clone());
         let query = ReplicaQuery(Box::new(move |state, watchers| {
             // Register on the thread of the state machine, so that no change can happen in between.
             watcher.into_iter().for_each(|watcher| watchers.add(watcher));

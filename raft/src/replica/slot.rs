@@ -1,59 +1,81 @@
-//! A group that the program has started on this server. The slot contains the group's replica while one must run here.
+//! The life of a group's replica on this server.
+//!
+//! ```text
+//! Absent ──► Starting ──► Running ──► Stopping ──► Absent
+//!                └──► Failed              ├──► Suspended ──► Absent
+//!                                         └──► Hung ───────► Absent
+//! ```
+//!
+//! A start and a stop run code of the user, and may take any time. So the lock is held only for a transition.
+//! The thread that has set `Starting` or `Stopping` also sets the next state, and others wait for that.
 
 use std::{
-    any::TypeId,
+    mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use super::{
-    Replica,
-    context::{GroupConfig, NoNetwork, NodeResources, ReplicaSpec, ServerContext},
-    failure::ApplyGuard,
-    machine::{GroupState, ReplicaMachine},
+    GroupConfig, MetadataCache, Replica, machine::ReplicaMachine, metadata_cache::ReplicaSpec,
     state_type::StateType,
 };
 use crate::{
-    consensus::{Membership, NodeId, Storage as _, StorageError, StorageWriter as _},
-    env::{
-        self, Instant,
-        sync::{Mutex, RwLock},
-    },
+    env::sync::{Condvar, Mutex, MutexGuard, unlocked},
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    log::{DiskLog, OpenError},
-    node::{Component, Node, StartError, StateError, StopReason, internals::panic_message},
-    sessions::SessionUsage,
+    node::{Component, Node, StopReason, internals::panic_message},
+    transport::tcp::TcpTransport,
     typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
 
-/// How long the end of a slot waits for a replica that is starting.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the end of a slot waits for a start or a stop on another thread.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One group on this server.
+pub(super) const HUNG: StopReason = StopReason::Hung(Component::StateMachine);
+
+/// A group that the program has started on this server. It contains the replica while one must run here.
 pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
     pub(crate) name: String,
-    state_type: StateType,
-    context: Arc<ServerContext>,
-    /// Locked while a replica starts or stops.
-    runner: Mutex<Runner>,
-    /// Separate from `runner`, so that clients do not wait for its lock.
-    replica: RwLock<Option<Arc<Replica>>>,
-    /// The replica of the main group that was started last. It stays here after it has stopped, for the status of the server.
-    latest: Mutex<Option<Arc<Replica>>>,
-    /// Why this group refuses all requests on this server. Empty while it accepts them.
-    end: OnceLock<CallError>,
+    pub(super) state_type: StateType,
+    pub(super) config: GroupConfig,
+    /// Only a start locks this. The initial state need not be `Sync`.
+    pub(super) open: Mutex<Box<OpenState>>,
+    life: Mutex<Life>,
+    settled: Condvar,
 }
 
-/// Starts and stops the nodes of one group.
-struct Runner {
-    open: Box<OpenState>,
-    config: GroupConfig,
-    node: Option<Node<ReplicaMachine>>,
-    /// Whether the replica is in the middle of a [restart](ReplicaSlot::restart).
-    is_restarting: bool,
+#[derive(Default)]
+struct Life {
+    state: SlotState,
+    /// Why the group refuses all requests on this server. No replica starts then, but one may still run.
+    closed: Option<CallError>,
+    /// The last replica of the metadata or the main group, which has the status of a stopped server too.
+    latest: Option<Arc<Replica>>,
+}
+
+#[derive(Default)]
+enum SlotState {
+    #[default]
+    Absent,
+    Starting,
+    Running(RunningReplica),
+    Stopping,
+    /// Stopped while a repair or a rebuild replaces its data.
+    Suspended,
+    /// The state has outlived its node, and may still write. Nothing may open or delete its directory.
+    Hung(Weak<()>),
+    /// The state has panicked in the start, and would do so again.
+    Failed(StopReason),
+}
+
+pub(super) struct RunningReplica {
+    pub(super) replica: Arc<Replica>,
+    pub(super) node: Node<ReplicaMachine>,
+    pub(super) transport: Option<TcpTransport>,
+    /// Is alive as long as the state of the user.
+    pub(super) state: Weak<()>,
 }
 
 /// Returns the state with which a replica begins.
@@ -61,276 +83,195 @@ type OpenState = dyn Fn(StateDir) -> Result<Box<dyn UserState>, DatabaseError> +
 
 impl ReplicaSlot {
     /// Returns an empty slot. Each of its replicas begins with the state `initial`.
-    pub(crate) fn new<S: State>(
-        context: &Arc<ServerContext>,
-        group: GroupId,
-        name: &str,
-        config: GroupConfig,
-        initial: S,
-    ) -> Self {
-        let state_type = StateType::of::<S>();
-        if S::VERSION > 1 {
-            context.versions.types.lock().insert(state_type.name.to_owned(), S::VERSION);
-        }
-        let open = move |dir| initial.clone().open_in(dir);
-        Self::of(context, group, name, state_type, config, Box::new(open))
+    pub(crate) fn new<S: State>(group: GroupId, name: &str, config: GroupConfig, initial: S) -> Self {
+        Self::of(group, name, StateType::of::<S>(), config, Box::new(move |dir| initial.clone().open_in(dir)))
     }
 
     /// Returns the slot for the metadata.
-    pub(crate) fn of_metadata(context: &Arc<ServerContext>, config: &GroupConfig) -> Self {
-        let (cache, mut config) = (Arc::clone(&context.metadata), config.for_named_group());
+    pub(super) fn of_metadata(cache: Arc<MetadataCache>, mut config: GroupConfig) -> Self {
         config.node.overrides.syncs_commit_index = true;
         // This group is nearly always idle, and never quiesces.
         config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
-        Self::of(context, GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
+        Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
     }
 
     fn of(
-        context: &Arc<ServerContext>,
         group: GroupId,
         name: &str,
         state_type: StateType,
         config: GroupConfig,
         open: Box<OpenState>,
     ) -> Self {
-        let runner = Mutex::new(Runner { open, config, node: None, is_restarting: false });
         Self {
             group,
             name: name.to_owned(),
             state_type,
-            context: Arc::clone(context),
-            runner,
-            replica: RwLock::default(),
-            latest: Mutex::default(),
-            end: OnceLock::new(),
+            config,
+            open: Mutex::new(open),
+            life: Mutex::default(),
+            settled: Condvar::new(),
         }
     }
 
     /// Returns the replica on this server, if there is one.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
-        self.replica.read().clone()
+        let SlotState::Running(running) = &self.life.lock().state else { return None };
+        Some(Arc::clone(&running.replica))
     }
 
-    /// Returns the replica of the main group that runs, or has run last.
+    /// Returns the replica that runs, or has run last, unless this is a named group.
     pub(crate) fn latest(&self) -> Option<Arc<Replica>> {
-        self.latest.lock().clone()
+        self.life.lock().latest.clone()
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
     pub(crate) fn ended(&self) -> Option<CallError> {
-        self.end.get().cloned()
+        self.life.lock().closed.clone()
     }
 
-    /// Returns the name of the state's type, unless that is `S`.
-    pub(crate) fn other_type_than<S: State>(&self) -> Option<&'static str> {
-        (self.state_type.id != TypeId::of::<S>()).then_some(self.state_type.name)
+    /// Returns the panic at which the start has failed.
+    pub(crate) fn failure(&self) -> Option<StopReason> {
+        let SlotState::Failed(reason) = &self.life.lock().state else { return None };
+        Some(reason.clone())
     }
 
-    /// Returns the latest version of the group's state that the program supports.
-    pub(crate) fn known_version(&self) -> u32 {
-        self.state_type.version
+    /// Returns whether nothing uses the data of the replica.
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self.life.lock().state, SlotState::Absent | SlotState::Failed(_))
     }
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
-    pub(crate) fn reconcile(&self) -> Result<(), ServerError> {
-        let (context, runner) = (&self.context, &mut *self.runner.lock());
-        if self.ended().is_some() {
-            // `end` stops the replica, and reports it if that hangs.
-            return Ok(());
-        }
-        // Read the metadata with the lock held, so that a slow thread cannot undo the work of a faster one.
-        let spec = context.spec(self.group).filter(|_| !runner.is_restarting);
-        if spec.as_ref().map(|spec| spec.node) == self.replica().map(|replica| replica.id()) {
-            return Ok(());
-        }
-        // The node has logged the reason if it had stopped by itself.
-        let _reason = self.stop(runner, true);
-        let (Some(spec), Some(resources)) = (spec, context.resources()) else { return Ok(()) };
-        if resources.log.is_damaged(self.group) {
-            // This is called again after the repair.
-            return Ok(());
-        }
-        context.versions.register(self.group, self.known_version());
-        context.learn_skips(self.group);
-        // This clones or opens the state of the user, which may panic.
-        let started = catch_unwind(AssertUnwindSafe(|| self.start_node(runner, &resources, &spec)));
-        let panicked = |payload: Box<_>| {
-            Err(ServerError::Stopped(StopReason::Panicked {
-                part: Component::StateMachine,
-                message: panic_message(&*payload).into(),
-            }))
-        };
-        let (owner, session_usage) = match started.unwrap_or_else(panicked) {
-            // The slot has ended while the start was slow.
-            Ok(_) if self.ended().is_some() => return Ok(()),
-            Ok(started) => started,
-            // The metadata on this server are outdated: this replica was already removed.
-            Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(()),
-            Err(ServerError::Log(OpenError::OtherReplica { held, .. }))
-                if self.group.server_of(held) == context.server =>
-            {
-                return Ok(());
+    /// `start` returns `None` if it must not run yet.
+    pub(super) fn reconcile(
+        &self,
+        metadata: &MetadataCache,
+        start: impl Fn(&ReplicaSpec) -> Result<Option<RunningReplica>, ServerError>,
+    ) -> Result<(), ServerError> {
+        let mut life = self.settle(Duration::MAX);
+        while life.closed.is_none() {
+            // The metadata may have changed during the last step.
+            match (&life.state, metadata.spec(self.group)) {
+                (SlotState::Running(running), Some(spec)) if running.replica.id() == spec.node => break,
+                // The node has logged the reason if it had stopped by itself.
+                (SlotState::Running(_), _) => drop(self.stop(&mut life, true)),
+                (SlotState::Absent, Some(spec)) => {
+                    self.start(&mut life, || start(&spec))?;
+                    if matches!(life.state, SlotState::Absent) {
+                        break;
+                    }
+                }
+                (SlotState::Failed(_), None) => life.state = SlotState::Absent,
+                (SlotState::Failed(reason), _) => return Err(ServerError::Stopped(reason.clone())),
+                (SlotState::Hung(_), _) => return Err(ServerError::Stopped(HUNG)),
+                _ => break,
             }
-            // The start has found new damage.
-            Err(_) if resources.log.is_damaged(self.group) => return Ok(()),
-            Err(error) => {
-                // If the stored state has a later version, the start has failed only because of that.
-                context.versions.check(self.group)?;
-                return Err(error);
-            }
-        };
-        let node = owner.handle();
-        let core = node.status().core;
-        // A node that is the only voter need not wait for an election timeout.
-        if core.membership.voters == Membership::of_voters([spec.node]).voters
-            || (spec.campaigns_first && core.last_index.0 == 0)
-        {
-            node.campaign();
         }
-        match (&context.transport, self.group) {
-            (Some(transport), GroupId::METADATA) => transport.attach(node.clone()),
-            (Some(transport), group) => transport.attach_group(group, spec.node, node.clone())?,
-            (None, _) => {}
-        }
-        let (state_type, context) = (self.state_type, Arc::clone(context));
-        *self.replica.write() =
-            Some(Arc::new(Replica { group: self.group, node, state_type, context, session_usage }));
-        runner.node = Some(owner);
-        *self.latest.lock() = self.replica().filter(|_| self.group == GroupId::MAIN);
         Ok(())
     }
 
-    /// Stops the replica, calls `meanwhile`, and starts it again. It does not vote until then. Returns `None` if it is not
-    /// running.
-    ///
-    /// # Errors
-    /// If it does not start again. If its state hangs, it never does in this process.
-    pub(crate) fn restart<T>(&self, meanwhile: impl FnOnce() -> T) -> Result<Option<T>, StopReason> {
+    /// Stops the replica until it is [resumed](Self::resume). Returns false if it is not running.
+    pub(super) fn suspend(&self) -> Result<bool, StopReason> {
         debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
-        let mut runner = self.runner.lock();
-        if runner.node.is_none() {
-            return Ok(None);
+        let mut life = self.life.lock();
+        if !matches!(life.state, SlotState::Running(_)) {
+            return Ok(false);
         }
-
-        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut runner, true) {
-            // The old state may still write to its directory.
-            self.end.get_or_init(|| CallError::STOPPED);
+        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut life, true) {
             return Err(hung);
         }
-        runner.is_restarting = true;
-        // The server must be able to stop meanwhile.
-        drop(runner);
-        let result = meanwhile();
-        self.runner.lock().is_restarting = false;
-        match self.reconcile() {
-            Ok(()) => Ok(Some(result)),
-            Err(ServerError::Stopped(reason)) => Err(reason),
-            Err(ServerError::Node(error)) => Err(error.into()),
-            Err(error) => Err(StateError::new(error).into()),
+        let SlotState::Absent = life.state else { return Err(HUNG) };
+        life.state = SlotState::Suspended;
+        Ok(true)
+    }
+
+    /// Allows a suspended replica to start again.
+    pub(super) fn resume(&self) {
+        let before = mem::take(&mut self.life.lock().state);
+        debug_assert!(matches!(before, SlotState::Suspended), "only this ends a suspension");
+    }
+
+    /// Refuses all further requests for this reason, and tells the replica to stop.
+    pub(super) fn close(&self, reason: CallError) {
+        let is_removed = matches!(reason, CallError::GroupRemoved);
+        self.life.lock().closed.get_or_insert(reason);
+        match self.replica() {
+            // Nobody is left to take its leadership.
+            Some(replica) if is_removed => replica.node.fail(StopReason::Requested),
+            Some(replica) => replica.node.begin_stop(),
+            None => {}
         }
     }
 
-    /// Returns whether a start or a [restart](Self::restart) is in progress, which may still use the server's directory.
-    pub(crate) fn is_restarting(&self) -> bool {
-        self.runner.try_lock().is_none_or(|runner| runner.is_restarting)
-    }
-
-    /// Tells the replica to transfer its leadership and then to stop. [`end`](Self::end) waits for that.
-    pub(crate) fn begin_stop(&self) {
-        self.end.get_or_init(|| CallError::STOPPED);
-        self.replica().iter().for_each(|replica| replica.node.begin_stop());
-    }
-
-    /// Stops the replica, and refuses all further requests for this reason. Unless it `waits`, a replica that has not
-    /// ended yet counts as hung.
+    /// Waits for the end of a closed slot's replica. Unless it `waits`, one that has not ended counts as hung.
     ///
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
-    pub(crate) fn end(&self, reason: CallError, waits: bool) -> Result<(), StopReason> {
-        self.end.get_or_init(|| reason);
-        // Another thread may hang while it starts the replica.
-        let begin = Instant::now();
-        loop {
-            if let Some(mut runner) = self.runner.try_lock() {
-                return self.stop(&mut runner, waits);
-            }
-            if !waits || begin.elapsed() >= START_TIMEOUT {
-                return Err(StopReason::Hung(Component::StateMachine));
-            }
-            env::thread::sleep(Duration::from_millis(5));
+    pub(super) fn join(&self, waits: bool) -> Result<(), StopReason> {
+        self.stop(&mut self.settle(if waits { CLOSE_TIMEOUT } else { Duration::ZERO }), waits)
+    }
+
+    /// Takes the lock when no start or stop is in progress, or after `timeout`.
+    fn settle(&self, timeout: Duration) -> MutexGuard<'_, Life> {
+        let mut life = self.life.lock();
+        let is_busy = |life: &mut Life| matches!(life.state, SlotState::Starting | SlotState::Stopping);
+        self.settled.wait_while_for(&mut life, is_busy, timeout);
+        if matches!(&life.state, SlotState::Hung(state) if state.strong_count() == 0) {
+            life.state = SlotState::Absent;
         }
+        life
     }
 
-    fn stop(&self, runner: &mut Runner, waits: bool) -> Result<(), StopReason> {
-        let Some(node) = runner.node.take() else { return Ok(()) };
-        // From now on, requests go to other servers.
-        *self.replica.write() = None;
-        // A leader transfers its leadership while it stops, so it must receive messages until the end.
-        let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
-        self.context.transport.iter().for_each(|transport| transport.detach_group(self.group));
-        stopped
-    }
-
-    fn start_node(
+    fn start(
         &self,
-        runner: &Runner,
-        resources: &NodeResources,
-        spec: &ReplicaSpec,
-    ) -> Result<(Node<ReplicaMachine>, Arc<Mutex<SessionUsage>>), ServerError> {
-        let Self { group, ref name, state_type, ref context, .. } = *self;
-        context.versions.require(group, spec.system.version)?;
-        context.versions.activate(group, spec.system.version);
-        let user = (runner.open)(context.states.dir(group, spec.node));
-        let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
-        remove_earlier_replica(&resources.log, group, spec.node).map_err(StartError::from)?;
-        let storage = resources.log.group(group, spec.node, spec.initial_members.clone())?;
-        let last = storage.reader().last_index().unwrap_or_default();
-        let conditions = context.conditions.of_group(name);
-        let mut machine = ReplicaMachine::new(GroupState {
-            group,
-            user,
-            state_type,
-            system: spec.system,
-            guard: ApplyGuard::new(&context.failures, group, name, last),
-            conditions: conditions.clone(),
-            versions: Arc::clone(&context.versions),
-            digests: Arc::clone(&context.digests),
-            is_changed: false,
-            last_at_start: last,
-            is_digest_due: false,
-        });
-        let GroupConfig { mut raft, node: options } = runner.config.clone();
-        if let Some(limits) = options.overrides.session_limits {
-            machine.sessions.set_limits(limits);
-        }
-        raft.id = spec.node;
-        // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
-        raft.forward_proposals = true;
-        // The status of the main group is that of the server, so it must notice at once when a member is silent.
-        let host =
-            if group == GroupId::MAIN { &resources.host.without_quiescence() } else { &resources.host };
-        let session_usage = Arc::clone(&machine.session_usage);
-        let node = match &context.transport {
-            Some(tcp) => {
-                host.start_machine(raft, options, machine, storage, tcp.sender_of(group), &conditions)
+        life: &mut MutexGuard<'_, Life>,
+        start: impl FnOnce() -> Result<Option<RunningReplica>, ServerError>,
+    ) -> Result<(), ServerError> {
+        life.state = SlotState::Starting;
+        let started = unlocked(life, || catch_unwind(AssertUnwindSafe(start)));
+        life.state = SlotState::Absent;
+        self.settled.notify_all();
+        match started {
+            Ok(started) => {
+                let Some(running) = started? else { return Ok(()) };
+                if !self.group.is_named() {
+                    life.latest = Some(Arc::clone(&running.replica));
+                }
+                life.state = SlotState::Running(running);
+                if life.closed.is_some() {
+                    // The thread that has closed the slot may have given up waiting.
+                    let _reason = self.stop(life, true);
+                }
             }
-            None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
-        }?;
-        Ok((node, session_usage))
-    }
-}
-
-/// Deletes the replica that this server had before `replica`, if the server has missed its removal.
-pub(crate) fn remove_earlier_replica(
-    log: &DiskLog,
-    group: GroupId,
-    replica: NodeId,
-) -> Result<(), StorageError> {
-    match log.replica(group)? {
-        Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
-            log.remove_group(group, held)
+            Err(payload) => {
+                let message = panic_message(&*payload).into();
+                life.state =
+                    SlotState::Failed(StopReason::Panicked { part: Component::StateMachine, message });
+            }
         }
-        _ => Ok(()),
+        Ok(())
+    }
+
+    fn stop(&self, life: &mut MutexGuard<'_, Life>, waits: bool) -> Result<(), StopReason> {
+        if matches!(life.state, SlotState::Starting | SlotState::Stopping | SlotState::Hung(_)) {
+            return Err(HUNG);
+        }
+        // From now on, requests go to other servers.
+        let before = mem::replace(&mut life.state, SlotState::Stopping);
+        let SlotState::Running(RunningReplica { node, transport, state, .. }) = before else {
+            life.state = before;
+            return Ok(());
+        };
+        let stopped = unlocked(life, || {
+            // A leader transfers its leadership while it stops, so it must receive messages until the end.
+            let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
+            if let Some(transport) = transport {
+                transport.detach_group(self.group);
+            }
+            stopped
+        });
+        life.state = if state.strong_count() == 0 { SlotState::Absent } else { SlotState::Hung(state) };
+        self.settled.notify_all();
+        stopped
     }
 }

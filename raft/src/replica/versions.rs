@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::state_type::StateType;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, protocol::VersionSupport};
 
 /// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost nothing.
@@ -42,6 +43,13 @@ impl Versions {
     pub(crate) fn register(&self, group: GroupId, known: u32) {
         if known > 1 {
             self.groups.lock().entry(group).or_insert(FIRST).support.known = known;
+        }
+    }
+
+    /// Records the version in which the program supports a type of state.
+    pub(super) fn register_type(&self, StateType { name, version, .. }: StateType) {
+        if version > 1 {
+            self.types.lock().insert(name.to_owned(), version);
         }
     }
 

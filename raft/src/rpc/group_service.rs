@@ -19,13 +19,12 @@ use super::{
 };
 use crate::{
     client::Forwarder,
-    cluster::ClusterAgent,
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
     node::{Consistency, Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, reply_size},
-    replica::{NextChange, ReadFailure, ReadOptions, Replica},
+    replica::{NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
     task::{timeout, until},
     typed::EncodingError,
@@ -56,43 +55,43 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts. There is no
 /// `forwarder` for a request that was forwarded already.
 pub(super) fn serve(
-    cluster: &Arc<ClusterAgent>,
+    replicas: &Arc<Replicas>,
     group: GroupId,
     request: GroupRequest,
     forwarder: Option<&Arc<Forwarder>>,
     max_bytes: usize,
 ) -> NextStep {
-    let exists = |group| cluster.context.metadata.read().groups.group(group).is_some();
-    match (request, cluster.replica(group)) {
+    let exists = |group| replicas.metadata.snapshot().groups.group(group).is_some();
+    match (request, replicas.get(group)) {
         (GroupRequest::Topology, _) | (GroupRequest::AwaitLeader, None) => {
-            NextStep::Ready(Response::Topology(cluster.topology(group)))
+            NextStep::Ready(Response::Topology(replicas.topology(group)))
         }
         (GroupRequest::AwaitLeader, Some(replica)) => {
-            let cluster = Arc::clone(cluster);
+            let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
                 let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
-                NextStep::Ready(Response::Topology(cluster.topology(group)))
+                NextStep::Ready(Response::Topology(replicas.topology(group)))
             })
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
             // A server that is stopping forwards nothing, so that its clients go to another one.
-            match forwarder.filter(|_| exists(group) && !cluster.context.is_stopping()) {
+            match forwarder.filter(|_| exists(group) && !replicas.is_stopping()) {
                 Some(forwarder) => forward(Arc::clone(forwarder), group, request, max_bytes),
-                None => NextStep::Ready(cluster.no_replica(group)),
+                None => NextStep::Ready(replicas.metadata.no_replica(group).into()),
             }
         }
 
         (GroupRequest::Propose(Batch(commands)), Some(replica)) => {
-            let cluster = Arc::clone(cluster);
+            let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Command), commands.len(), move |permit| async move {
-                NextStep::Ready(propose(&cluster, &replica, commands, &permit, max_bytes).await)
+                NextStep::Ready(propose(&replicas, &replica, commands, &permit, max_bytes).await)
             })
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
             let watch_end = is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT);
             let options = ReadOptions { consistency, in_background };
-            PendingRead { cluster: Arc::clone(cluster), replica, max_bytes, reads, options, watch_end }
+            PendingRead { replicas: Arc::clone(replicas), replica, max_bytes, reads, options, watch_end }
                 .queue()
         }
     }
@@ -100,7 +99,7 @@ pub(super) fn serve(
 
 /// A batch of reads, or a watch between its checks.
 struct PendingRead {
-    cluster: Arc<ClusterAgent>,
+    replicas: Arc<Replicas>,
     replica: Arc<Replica>,
     max_bytes: usize,
     reads: Vec<Read>,
@@ -111,7 +110,7 @@ struct PendingRead {
 
 /// Proposes the commands at once, unless the server's window is smaller than a batch.
 async fn propose(
-    cluster: &ClusterAgent,
+    replicas: &Replicas,
     replica: &Replica,
     mut commands: Vec<Bytes>,
     permit: &Arc<Permit>,
@@ -122,7 +121,7 @@ async fn propose(
         let rest = commands.split_off(commands.len().min(permit.control.narrow_window()));
         let ticket = replica.propose(std::mem::replace(&mut commands, rest));
         let outcome = charged(ticket, Response::Applied, permit, max_bytes).await;
-        match cluster.response_of(outcome, |response| response) {
+        match replicas.metadata.result_of(outcome).unwrap_or_else(Into::into) {
             Response::Applied(mut part) => replies.append(&mut part),
             failure if replies.is_empty() => return failure,
             _ => break,
@@ -144,7 +143,7 @@ impl PendingRead {
         if queued.elapsed() >= READ_START_TIMEOUT {
             return NextStep::Ready(busy(&permit));
         }
-        let Self { cluster, replica, max_bytes, .. } = &self;
+        let Self { replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
         // If the connection is closed meanwhile, the reads do not run.
         let (own, max_bytes) = (Arc::downgrade(&permit), max_bytes.saturating_sub(HEAD_BYTES));
@@ -159,7 +158,7 @@ impl PendingRead {
         let cancelled = cancel_if_late(replica, self.options.consistency, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
-            Some(refused) => return NextStep::Ready(cluster.response_of(refused, |_| Response::Unknown)),
+            Some(refused) => return self.reject(refused),
             None => return NextStep::Ready(Response::refused(RefusalReason::ReadTimeout)),
         };
         // The state was current enough, and it never goes back.
@@ -176,9 +175,15 @@ impl PendingRead {
     async fn await_change(self, change: NextChange, end: Instant) -> NextStep {
         match timeout(end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
-            Some(refused) => NextStep::Ready(self.cluster.response_of(refused, |()| Response::Unknown)),
+            Some(refused) => self.reject(refused),
             None => self.answer(vec![ReadResult::Unchanged]),
         }
+    }
+
+    fn reject<T>(&self, outcome: Outcome<T>) -> NextStep {
+        NextStep::Ready(
+            self.replicas.metadata.result_of(outcome).map_or_else(Into::into, |_| Response::Unknown),
+        )
     }
 
     fn answer(&self, results: Vec<ReadResult>) -> NextStep {

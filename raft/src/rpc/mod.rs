@@ -37,7 +37,11 @@ use std::{
 };
 
 use self::io_thread::{IoThread, Queue};
-pub(crate) use self::{admission::AdmissionControl, requests::Service, service::RpcService};
+pub(crate) use self::{
+    admission::AdmissionControl,
+    requests::Service,
+    service::{Dispatcher, RpcService},
+};
 use crate::{
     env::thread,
     health::Conditions,

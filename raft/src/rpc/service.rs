@@ -1,34 +1,49 @@
-//! Dispatches the requests to a server that belongs to a cluster.
+//! Dispatches the requests to a server that belongs to a cluster. [`RpcService`] decides where a request runs, and
+//! [`Dispatcher`] answers those that need neither the disk nor a download.
 
 use std::{
-    io::{self, Write},
+    io,
+    io::Write,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use super::{
     admission::RequestKind,
     downloads::Downloads,
-    group_service::{self, HEAD_BYTES},
+    group_service,
+    group_service::HEAD_BYTES,
     requests::{NextStep, Service},
 };
 use crate::{
-    admin::LocalServer as _,
+    NodeId,
+    admin::{LocalServer, rpc, rpc::Rpc as _},
+    backup::{CopyError, Manifest},
     client::{ConnectionPool, Forwarder},
-    cluster::{ClusterAgent, RepairSource, serve_announce},
+    cluster::{
+        Backups, MetadataStore, Operations, Registrar, RepairSource, Reporter, Skipper, Verifier,
+        serve_announce,
+    },
     consensus::StorageError,
+    env,
     group::GroupId,
-    health::Kind,
+    health::{Conditions, Kind},
     node::{Outcome, internals::Completion},
-    protocol::{AdminRequest, PeerRequest, Request, Response},
-    replica::ServerContext,
+    protocol::{AdminRequest, BootstrapState, GroupRequest, PeerRequest, Rejection, Request, Response},
+    replica::Replicas,
+    task::{BoxFuture, block_on},
     util::blocking_pool::BlockingPool,
 };
 
+/// The maximum number of groups in one response, which then has a few hundred kilobytes.
+const GROUPS_MAX: usize = 1_000;
+
 /// Serves the requests of clients and of other servers.
 pub(crate) struct RpcService {
-    context: Arc<ServerContext>,
+    replicas: Arc<Replicas>,
+    conditions: Conditions,
     /// Empty until the metadata and the main group run.
-    pub(crate) cluster: OnceLock<Arc<ClusterAgent>>,
+    pub(crate) dispatcher: OnceLock<Arc<Dispatcher>>,
     forwarder: Arc<Forwarder>,
 
     downloads: Downloads,
@@ -40,31 +55,32 @@ pub(crate) struct RpcService {
 
 impl Service for RpcService {
     fn knows_predecessors(&self) -> bool {
-        self.context.metadata.has_synced()
+        self.replicas.metadata.has_synced()
     }
 
     fn members(&self) -> Vec<String> {
-        self.context.metadata.latest_addresses().into_values().collect()
+        self.replicas.metadata.latest_addresses().into_values().collect()
     }
 
     fn serve(&self, request: Request) -> NextStep {
-        let (cluster, max_bytes) = (self.cluster.get().cloned(), self.max_bytes);
+        let max_bytes = self.max_bytes;
         // The log is taken only on the thread that reads it, because its last user closes it.
-        let source =
-            || RepairSource { context: Arc::clone(&self.context), cluster: self.cluster.get().cloned() };
-        match (request, cluster) {
+        let source = || RepairSource::new(Arc::clone(&self.replicas));
+        match (request, self.dispatcher.get().cloned()) {
             // A server that has not started may be waiting for its repair, and the others may need its data for theirs.
-            (Request::Peer(PeerRequest::Announce { server, address }), _) => {
-                NextStep::Ready(serve_announce(&self.context, server, &address))
-            }
+            (Request::Peer(PeerRequest::Announce { server, address }), _) => NextStep::Ready(
+                rpc::Announce::encode(serve_announce(&self.replicas.metadata, server, &address)),
+            ),
             (Request::Peer(PeerRequest::Summaries(groups)), _) => {
                 let source = source();
-                self.on_disk_thread(move || source.summaries(&groups))
+                self.on_disk_thread(move || Ok(rpc::GetSummaries::encode(Ok(source.summaries(&groups)?))))
             }
             (Request::Peer(PeerRequest::Entries { group, first, last }), _) => {
                 let source = source();
                 self.on_disk_thread(move || {
-                    source.entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))
+                    source
+                        .entries(group, first, last, max_bytes.saturating_sub(HEAD_BYTES))
+                        .map(Response::Entries)
                 })
             }
             (Request::Peer(PeerRequest::State { group, at_least, is_chosen }), _) => {
@@ -72,43 +88,48 @@ impl Service for RpcService {
                 self.download(move |output| source.write_state(group, at_least, is_chosen, output))
             }
             (Request::Admin(AdminRequest::ServerStatus), None) => {
-                let damage =
-                    self.context.conditions.list().into_iter().find(|it| it.kind == Kind::DataDamaged);
+                let damage = self.conditions.list().into_iter().find(|it| it.kind == Kind::DataDamaged);
                 NextStep::Ready(Response::InProgress(
                     damage.map_or("it is still starting".to_owned(), |it| it.message),
                 ))
             }
             (_, None) => NextStep::Ready(Response::NoReplica),
-            (Request::Group { group, request }, Some(cluster)) => {
-                group_service::serve(&cluster, group, request, Some(&self.forwarder), max_bytes)
+            (Request::Group { group, request }, Some(_)) => {
+                group_service::serve(&self.replicas, group, request, Some(&self.forwarder), max_bytes)
             }
-            (Request::Peer(PeerRequest::Forwarded { group, request }), Some(cluster)) => {
-                group_service::serve(&cluster, group, request, None, max_bytes)
+            (Request::Peer(PeerRequest::Forwarded { group, request }), Some(_)) => {
+                group_service::serve(&self.replicas, group, request, None, max_bytes)
             }
-            (Request::Admin(AdminRequest::Backup), Some(cluster)) => {
-                self.download(move |output| cluster.write_backup(output).map(drop).map_err(io::Error::other))
+            (Request::Admin(AdminRequest::Backup), Some(dispatcher)) => self.download(move |output| {
+                dispatcher.backups.write_backup(output).map(drop).map_err(io::Error::other)
+            }),
+            (Request::Peer(PeerRequest::Export(groups)), Some(dispatcher)) => {
+                self.download(move |output| dispatcher.backups.write_exports(&groups, output))
             }
-            (Request::Peer(PeerRequest::Export(groups)), Some(cluster)) => {
-                self.download(move |output| cluster.write_exports(&groups, output))
+            (request @ Request::Peer(PeerRequest::PromiseSkip { .. }), Some(dispatcher)) => {
+                self.on_disk_thread(move || Ok(block_on(dispatcher.serve(request))))
             }
-            (Request::Peer(PeerRequest::PromiseSkip { group, index, round }), Some(cluster)) => {
-                self.on_disk_thread(move || Ok(cluster.promise_skip(group, index, round)))
-            }
-            (request @ Request::FindGroup { .. }, Some(cluster)) => {
+            (request @ Request::FindGroup { .. }, Some(dispatcher)) => {
                 NextStep::queued((GroupId::METADATA, RequestKind::Lookup), 1, |_| async {
-                    NextStep::Ready(cluster.serve(request).await)
+                    NextStep::Ready(dispatcher.serve(request).await)
                 })
             }
-            (request, Some(cluster)) => NextStep::later(cluster.serve(request)),
+            (request, Some(dispatcher)) => NextStep::later(dispatcher.serve(request)),
         }
     }
 }
 
 impl RpcService {
-    pub(crate) fn new(context: &Arc<ServerContext>, pool: &ConnectionPool, max_bytes: usize) -> Self {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        conditions: &Conditions,
+        pool: &ConnectionPool,
+        max_bytes: usize,
+    ) -> Self {
         Self {
-            context: Arc::clone(context),
-            cluster: OnceLock::new(),
+            replicas: Arc::clone(replicas),
+            conditions: conditions.clone(),
+            dispatcher: OnceLock::new(),
             forwarder: Arc::new(Forwarder::new(&pool.for_forwarding())),
 
             downloads: Downloads::default(),
@@ -136,4 +157,101 @@ impl RpcService {
             ticket.await.applied().unwrap_or(Response::Unknown)
         })
     }
+}
+
+/// The parts that answer requests. This server answers its own requests as it does those of others.
+pub(crate) struct Dispatcher {
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) reporter: Arc<Reporter>,
+    pub(crate) verifier: Arc<Verifier>,
+    pub(crate) registrar: Arc<Registrar>,
+    pub(crate) skipper: Arc<Skipper>,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) backups: Backups,
+}
+
+impl LocalServer for Dispatcher {
+    fn id(&self) -> NodeId {
+        self.metadata.server
+    }
+
+    fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response> {
+        Box::pin(async move {
+            match request {
+                Request::Group { group, request: GroupRequest::Topology } => {
+                    Response::Topology(self.replicas.topology(group))
+                }
+                Request::Group { .. } => Response::NotUnderstood,
+                Request::FindGroup { name, must_exist } => {
+                    let found = self.metadata.find_group(&name, must_exist).await;
+                    found.map_or_else(Into::into, |group| group.map_or(Response::NoGroup, Response::Group))
+                }
+                Request::Admin(request) => self.serve_admin(request).await,
+                Request::Peer(request) => self.serve_peer(request).await,
+            }
+        })
+    }
+
+    fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError> {
+        self.backups.write_backup(output)
+    }
+}
+
+impl Dispatcher {
+    async fn serve_admin(&self, request: AdminRequest) -> Response {
+        let Self { metadata, reporter, .. } = self;
+        match request {
+            AdminRequest::ServerStatus => rpc::GetServerStatus::encode(Ok(reporter.server_status())),
+            AdminRequest::ReplicaStatus(group) => {
+                let replica = self.replicas.running(group).ok_or_else(|| metadata.no_replica(group));
+                rpc::GetReplicaStatus::encode(
+                    replica.map(|it| reporter.replica_status(&it, &it.node.status())),
+                )
+            }
+            AdminRequest::Groups { after } => {
+                rpc::ListGroups::encode(Ok(reporter.group_statuses(after, GROUPS_MAX)))
+            }
+            AdminRequest::FindServer(server) => rpc::FindServer::encode(metadata.find_server(&server).await),
+            AdminRequest::Digest(group) => {
+                rpc::AddDigest::encode(self.verifier.add_digest_entry(group).await)
+            }
+            AdminRequest::Execute { id, command } => done(self.operations.follow(id, command)),
+            AdminRequest::Backup => Response::NotUnderstood,
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`RpcService` serves the other requests itself")]
+    async fn serve_peer(&self, request: PeerRequest) -> Response {
+        match request {
+            PeerRequest::Bootstrap { .. } => {
+                let state = BootstrapState::Created(self.metadata.initial_members.clone());
+                rpc::Bootstrap::encode(Ok((state, env::unix_millis())))
+            }
+            PeerRequest::Join { new_member, clock_ms } => {
+                rpc::Join::encode(self.registrar.serve_join(new_member, clock_ms).await)
+            }
+            PeerRequest::Versions(groups) => {
+                rpc::GetVersions::encode(Ok(self.replicas.versions.support(&groups)))
+            }
+            PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
+            PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),
+            // This may block. Only the thread for the disk and those of operations get here.
+            PeerRequest::PromiseSkip { group, index, round } => {
+                rpc::PromiseSkip::encode(self.skipper.promise_skip(group, index, round))
+            }
+            PeerRequest::CanExport(groups) => {
+                rpc::CanExport::encode(Ok(self.backups.export_blockers(&groups).await))
+            }
+            PeerRequest::Pause { millis } => rpc::Pause::encode(Ok(self
+                .backups
+                .pause_replicas(Duration::from_millis(millis.into()))
+                .await)),
+            _ => Response::NotUnderstood,
+        }
+    }
+}
+
+fn done(result: Result<(), Rejection>) -> Response {
+    result.map_or_else(Into::into, |()| Response::Done)
 }

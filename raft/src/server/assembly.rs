@@ -2,33 +2,34 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use slog::warn;
+use slog::{o, warn};
 
 use super::{Server, builder::Settings, repair::Discard};
 use crate::{
-    client::{ClusterPin, ConnectionPool, Group},
-    cluster::{ClusterAgent, EventLog, Workers},
-    data_dir::DataDir,
-    env::{
-        self,
-        sync::{Mutex, RwLock},
+    client::{ConnectionPool, Group},
+    cluster::{
+        Backups, Discovery, EventLog, Lifecycle, MembershipController, MetadataStore, Operations, Peers,
+        PlacementController, Rebuilder, Registrar, Repairs, Reporter, Skipper, Upgrader, Verifier, Watchdog,
+        Workers, reconciler,
     },
+    data_dir::DataDir,
+    env::{sync::Mutex, thread},
     error::ServerError,
-    group::{GroupId, MAIN_NAME, describe_group},
+    group::{GroupId, MAIN_NAME},
     health::Conditions,
     log::{DiskLog, internals::OnDamage},
     logging,
     metadata::MemberInfo,
     node::{Component, Host, StopReason, internals::Completion},
     repair::{Repairer, Scrubber},
-    replica::{
-        Digests, Failures, GroupConfig, MetadataCache, NodeResources, Replica, ReplicaSlot, ServerContext,
-        read_threads,
-    },
-    rpc::{AdmissionControl, RpcServer, RpcService},
+    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
+    rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
     transport::tcp::{Identity, TcpError, TcpTransport},
-    typed::{State, StateDirs},
-    util::{latch::Latch, resource_errors::is_exhausted},
+    typed::State,
+    util::{
+        latch::{Latch, LatchGuard},
+        resource_errors::is_exhausted,
+    },
 };
 
 /// The default for the maximum number of clients, if the process may open enough files.
@@ -49,14 +50,18 @@ pub(super) struct StartingServer {
     pub(super) events: EventLog,
 }
 
-/// The threads that must be stopped with the server.
+/// The threads that must be stopped with the server, also if its start fails.
 pub(super) struct Threads {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
-    cluster: Arc<ClusterAgent>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
 
     rpc: Option<Arc<RpcServer>>,
-    reconciler: Option<(Completion<()>, Latch)>,
+    /// The reconciler ends when this is dropped.
+    reconciler: Option<Completion<()>>,
+    /// Opens when neither it nor a start, a rebuild or a deletion of a replica uses the directory any more.
+    released: Option<Latch>,
     repairs: Workers,
     watchdog: Workers,
 }
@@ -68,16 +73,15 @@ impl Threads {
         drop(self.dashboard.take());
 
         self.watchdog.stop(WATCHDOG_STOP_TIMEOUT);
-        let (running, reconciler) = self.reconciler.take().unzip();
-        drop(running);
-        let stopped = self.cluster.stop_replicas();
-        self.rpc.take().iter().for_each(|rpc| rpc.flush());
-        // It hangs if the disk does, and then it keeps the directory locked.
-        let has_ended = reconciler.is_none_or(|ended| ended.wait(DISK_STOP_TIMEOUT));
-        // The transport and the service refer to each other, so dropping them is not enough.
-        self.cluster.context.transport.iter().for_each(TcpTransport::stop);
-        self.cluster.pool.close();
-        self.cluster.await_restarts();
+        self.reconciler = None;
+        let stopped = self.replicas.stop_all();
+        if let Some(rpc) = self.rpc.take() {
+            rpc.flush();
+        }
+        // This also interrupts the downloads of repairs and rebuilds.
+        self.peers.close();
+        // If the disk hangs, the directory stays locked.
+        let has_ended = self.released.take().is_none_or(|released| released.wait(DISK_STOP_TIMEOUT));
         self.repairs.stop(DISK_STOP_TIMEOUT);
         logging::flush();
         stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })
@@ -91,29 +95,141 @@ impl Drop for Threads {
     }
 }
 
-/// Releases the port and the log if the start fails, or if code of the user panics in it. The transport and the service refer to each
-/// other, so dropping them is not enough.
-struct UnfinishedStart<'a>(Option<&'a ServerContext>);
-
-impl Drop for UnfinishedStart<'_> {
-    fn drop(&mut self) {
-        let Some(context) = self.0 else { return };
-        context.transport.iter().for_each(TcpTransport::stop);
-        *context.resources.write() = None;
-    }
-}
-
 impl StartingServer {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
-        let context = Arc::new(self.open_context()?);
-        let slot = Arc::new(ReplicaSlot::new(&context, GroupId::MAIN, MAIN_NAME, self.main_config(), state));
-        let mut unfinished = UnfinishedStart(Some(&context));
-        let threads = self.run(&context, &slot)?;
-        unfinished.0 = None;
-        let cluster = Arc::clone(&threads.cluster);
-        let main = Group::local(slot, &cluster.pool);
-        Ok(Server { main, cluster, threads: Arc::new(Mutex::new(threads)) })
+        let conditions = Conditions::new(self.settings.logger.clone());
+        let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, self.main_config(), state));
+        let mut threads = self.open(Arc::clone(&slot), &conditions)?;
+        let replicas = Arc::clone(&threads.replicas);
+        let pool = Arc::clone(&threads.peers.pool);
+
+        // Other servers may need this one's log for their repairs before any group runs.
+        let config = &self.settings.config;
+        let max_bytes = config.tcp.max_message_bytes;
+        let service = Arc::new(RpcService::new(&replicas, &conditions, &pool, max_bytes));
+        let control = AdmissionControl::new(
+            config.max_client_bytes,
+            config.max_client_commands,
+            config.node.max_pending_requests,
+        );
+        if let Some(transport) = &threads.peers.transport {
+            let clients =
+                config.max_clients.unwrap_or_else(|| transport.free_descriptors().clamp(16, CLIENTS_MAX));
+            let rpc = RpcServer::start(
+                Arc::clone(&service) as _,
+                Arc::clone(&control),
+                clients,
+                max_bytes,
+                &conditions,
+            );
+            let rpc = threads.rpc.insert(Arc::new(rpc.map_err(ServerError::Thread)?));
+            transport.accept_clients(Arc::clone(rpc) as _);
+        }
+
+        let names = Arc::clone(&replicas.metadata);
+        let mut repairer = Repairer::new(conditions.clone(), Box::new(move |group| names.describe(group)));
+        // The main group comes first, so that a program that is too old or cannot open its state takes no part
+        // in the cluster.
+        self.start_group(&replicas, &pool, GroupId::MAIN, &mut repairer)?;
+        let replica = self.start_group(&replicas, &pool, GroupId::METADATA, &mut repairer)?;
+        // So the server knows its groups and the other servers as soon as it has started.
+        let _applied = replica.local_barrier().wait(Duration::from_secs(1));
+        let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
+
+        let repair_metrics = Arc::clone(&repairer.metrics);
+        let dispatcher = self
+            .start_controllers(&mut threads, &metadata, repairer, &conditions)
+            .map_err(ServerError::Thread)?;
+        service.dispatcher.get_or_init(|| Arc::clone(&dispatcher));
+        let reporter = Arc::clone(&dispatcher.reporter);
+        let metrics = reporter.new_metrics();
+        metrics.add(repair_metrics);
+        metrics.add(control);
+        if let Some(transport) = &threads.peers.transport {
+            metrics.add(transport.metrics());
+        }
+        let main = Group::local(slot, &pool);
+        Ok(Server {
+            main,
+            metadata,
+            replicas,
+            pool,
+            reporter,
+            dispatcher,
+            metrics,
+            threads: Arc::new(Mutex::new(threads)),
+        })
+    }
+
+    /// Builds all controllers, and starts their threads and loops.
+    fn start_controllers(
+        self,
+        threads: &mut Threads,
+        metadata: &Arc<MetadataStore>,
+        repairer: Repairer,
+        conditions: &Conditions,
+    ) -> io::Result<Arc<Dispatcher>> {
+        let Self {
+            settings: Settings { config, mode, dropped_lines, .. }, directory, address, events, ..
+        } = self;
+        let Threads { replicas, peers, .. } = threads;
+        let named =
+            &conditions.with_logger(conditions.logger().new(o!("node" => metadata.server.to_string())));
+        let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
+        let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
+        let registrar = Arc::new(Registrar::new(metadata, peers, named));
+        let rebuilder = Rebuilder::new(metadata, replicas, peers, &verifier, conditions);
+        let watchdog =
+            Arc::new(Watchdog::new(metadata, replicas, peers, &verifier, conditions, dropped_lines));
+        let reporter =
+            Arc::new(Reporter::new(metadata, replicas, peers, &watchdog, &verifier, named, events));
+        let dispatcher = Arc::new(Dispatcher {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            reporter: Arc::clone(&reporter),
+            verifier: Arc::clone(&verifier),
+            registrar: Arc::clone(&registrar),
+            skipper: Arc::clone(&skipper),
+            operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder)),
+            backups: Backups::new(metadata, replicas, peers),
+        });
+        peers.set_local(Arc::downgrade(&dispatcher) as _);
+
+        let observer = Arc::clone(&reporter);
+        watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
+        let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
+        Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
+            .start(&mut threads.repairs, scrubber)?;
+
+        let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
+        let membership = MembershipController::new(metadata, replicas, peers, named);
+        let upgrader = Upgrader::new(metadata, replicas, peers, named);
+        let discovery = Discovery::new(metadata, peers);
+        let dir_id = directory.identity().dir_id;
+        let mut lifecycle = Lifecycle::new(metadata, replicas, conditions, directory);
+        let in_use = replicas.use_directory();
+        let (running, stopped) = Completion::ticket();
+        threads.reconciler = Some(running);
+        thread::spawn("quorate-reconciler", move || {
+            reconciler::run(vec![
+                Box::pin(placement.run()),
+                Box::pin(registrar.run(&address, dir_id)),
+                Box::pin(reporter.log_readiness()),
+                Box::pin(skipper.restart_unblocked()),
+                Box::pin(skipper.unblock_halted()),
+                Box::pin(membership.watch_joins(config.join_timeout)),
+                Box::pin(membership.run()),
+                Box::pin(upgrader.report_versions()),
+                Box::pin(upgrader.run()),
+                Box::pin(verifier.compare_fresh()),
+                Box::pin(verifier.run()),
+                Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
+                Box::pin(async { drop(stopped.await) }),
+            ]);
+            drop((lifecycle, in_use));
+        })?;
+        Ok(dispatcher)
     }
 
     fn main_config(&self) -> GroupConfig {
@@ -121,15 +237,13 @@ impl StartingServer {
     }
 
     /// Opens what all replicas share: the log, the network and the threads.
-    fn open_context(&mut self) -> Result<ServerContext, ServerError> {
-        let logger = self.settings.logger.clone();
-        let conditions = Conditions::new(logger.clone());
+    fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
         let (path, options) = (self.directory.join("log"), self.settings.config.disk.clone());
         let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
         let transport =
-            self.settings.listen.as_ref().map(|listen| self.listen(listen, &conditions)).transpose()?;
+            self.settings.listen.as_ref().map(|listen| self.listen(listen, conditions)).transpose()?;
         if let Some(transport) = transport.as_ref().filter(|_| self.address.ends_with(":0")) {
             self.address = transport.local_address().to_string();
         }
@@ -137,23 +251,30 @@ impl StartingServer {
         let metadata = Arc::new(MetadataCache::new(&self.info, &self.address, peers));
 
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
-        let failures = Arc::new(Failures::open(&self.directory, &logger)?);
-        failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
-        Ok(ServerContext {
-            server: self.info.node(),
-            initial_members: self.info.initial_members.clone(),
-            metadata,
-            versions: Arc::default(),
-            resources: RwLock::new(Some(NodeResources { log, host })),
+        let (in_use, released) = LatchGuard::new();
+        let runtime = Runtime { log, host, in_use: Arc::new(in_use) };
+        let config = &self.settings.config;
+        let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
+        let replicas = Replicas::new(
+            main,
+            &metadata,
+            runtime,
             transport,
-            states: StateDirs::new(self.directory.shared_files(), self.directory.join("states")),
-            read_threads: read_threads(),
-            digests: Digests::new(self.settings.config.verify_interval),
-            failures,
-            dropped_lines: Arc::clone(&self.settings.dropped_lines),
-            seed: env::random_u64(),
+            &self.directory,
+            config.verify_interval,
             conditions,
-            logger,
+        )?;
+        replicas.failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
+        Ok(Threads {
+            #[cfg(feature = "dashboard")]
+            dashboard: None,
+            replicas: Arc::new(replicas),
+            peers,
+            rpc: None,
+            reconciler: None,
+            released: Some(released),
+            repairs: Workers::default(),
+            watchdog: Workers::default(),
         })
     }
 
@@ -192,96 +313,26 @@ impl StartingServer {
         let [heartbeat, election] =
             [raft.heartbeat_ticks, raft.election_ticks].map(|ticks| node.tick.saturating_mul(ticks));
         // The other processors are for the writer, the appliers, the connections and the program itself.
-        let loops = env::thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
+        let loops = thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
         Host::named("quorate", loops, &node.overrides)?.with_quiescence(transport, heartbeat, election)
     }
 
-    /// Starts the group in `slot`, after it has repaired it if necessary.
+    /// Starts a group, after it has repaired it if necessary.
     fn start_group(
         &self,
-        context: &ServerContext,
+        replicas: &Replicas,
         pool: &ConnectionPool,
-        slot: &ReplicaSlot,
+        group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<Arc<Replica>, ServerError> {
         loop {
-            self.repair(context, pool, slot.group, repairer)?;
-            slot.reconcile()?;
-            let is_damaged = || context.log().is_some_and(|log| log.is_damaged(slot.group));
-            if slot.replica().is_some() || !is_damaged() {
-                return slot.replica().ok_or(ServerError::Removed);
+            self.repair(replicas, pool, group, repairer)?;
+            replicas.reconcile(group)?;
+            let is_damaged = || replicas.log().is_some_and(|log| log.is_damaged(group));
+            if replicas.get(group).is_some() || !is_damaged() {
+                return replicas.get(group).ok_or(ServerError::Removed);
             }
         }
-    }
-
-    /// Starts the metadata, the main group in `slot`, and the threads beside them.
-    fn run(self, context: &Arc<ServerContext>, slot: &Arc<ReplicaSlot>) -> Result<Threads, ServerError> {
-        let (config, pool) = (&self.settings.config, self.pool(context));
-        let service = Arc::new(RpcService::new(context, &pool, config.tcp.max_message_bytes));
-        let control = AdmissionControl::new(
-            config.max_client_bytes,
-            config.max_client_commands,
-            config.node.max_pending_requests,
-        );
-        let rpc = context.transport.as_ref().map(|transport| {
-            let free = || transport.free_descriptors().clamp(16, CLIENTS_MAX);
-            let (clients, bytes) = (config.max_clients.unwrap_or_else(free), config.tcp.max_message_bytes);
-            let rpc = RpcServer::start(
-                Arc::clone(&service) as _,
-                Arc::clone(&control),
-                clients,
-                bytes,
-                &context.conditions,
-            );
-            rpc.map(Arc::new).inspect(|rpc| transport.accept_clients(Arc::clone(rpc) as _))
-        });
-        let rpc = rpc.transpose().map_err(ServerError::Thread)?;
-
-        let names = Arc::clone(&context.metadata);
-        let describe = move |group| describe_group(&names.read().name_of(group));
-        let mut repairer = Repairer::new(context.conditions.clone(), Box::new(describe));
-        let metadata = Arc::new(ReplicaSlot::of_metadata(context, &self.main_config()));
-        // The main group comes first, so that a program that is too old or cannot open its state takes no part in the cluster.
-        self.start_group(context, &pool, slot, &mut repairer)?;
-        let metadata_replica = self.start_group(context, &pool, &metadata, &mut repairer)?;
-        // So the server knows its groups and the other servers as soon as it has started.
-        let _applied = metadata_replica.local_barrier().wait(Duration::from_secs(1));
-        let (slots, group_config) = ([metadata, Arc::clone(slot)], self.main_config());
-        let cluster =
-            ClusterAgent::new(Arc::clone(context), slots, metadata_replica, pool, group_config, self.events);
-        cluster.metrics.add(Arc::clone(&repairer.metrics));
-        cluster.metrics.add(control);
-        context.transport.iter().for_each(|transport| cluster.metrics.add(transport.metrics()));
-        service.cluster.get_or_init(|| Arc::clone(&cluster));
-
-        let mut threads = Threads {
-            #[cfg(feature = "dashboard")]
-            dashboard: None,
-            cluster: Arc::clone(&cluster),
-            rpc,
-            reconciler: None,
-            repairs: Workers::default(),
-            watchdog: Workers::default(),
-        };
-        cluster.start_watchdog(&mut threads.watchdog, &self.directory).map_err(ServerError::Thread)?;
-        let seeds = self.settings.mode.addresses().to_vec();
-        let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
-        let repairs = cluster.start_repairs(&mut threads.repairs, repairer, scrubber, seeds.clone());
-        repairs.map_err(ServerError::Thread)?;
-        let reconciler = cluster.start_reconciler(self.directory, self.address, seeds, config.join_timeout);
-        threads.reconciler = Some(reconciler.map_err(ServerError::Thread)?);
-        Ok(threads)
-    }
-
-    /// Returns the connections of this server to the others, whose addresses it always takes from the latest metadata.
-    fn pool(&self, context: &ServerContext) -> Arc<ConnectionPool> {
-        let (metadata, own) = (Arc::clone(&context.metadata), context.server);
-        let others = move || {
-            let addresses = metadata.latest_addresses().into_iter();
-            addresses.filter(|(node, _)| *node != own).map(|(_, address)| address).collect()
-        };
-        let pin = ClusterPin::of_server(Some(self.info.cluster()));
-        ConnectionPool::new(self.settings.config.tcp.clone(), pin, others)
     }
 }
 

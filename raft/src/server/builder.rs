@@ -304,9 +304,12 @@ impl<R: State> ServerBuilder<R> {
     fn assemble(self, state: R) -> Result<Server<R>, ServerError> {
         #[cfg(feature = "dashboard")]
         let browsers = self.settings.listen_for_browsers()?;
-        let server = self.settings.enter_cluster()?.start(state)?;
+        let starting = self.settings.enter_cluster()?;
         #[cfg(feature = "dashboard")]
-        server.serve_dashboard(browsers)?;
+        let logger = starting.settings.logger.clone();
+        let server = starting.start(state)?;
+        #[cfg(feature = "dashboard")]
+        server.serve_dashboard(browsers, logger)?;
         Ok(server)
     }
 }

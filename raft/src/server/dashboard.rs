@@ -8,7 +8,11 @@ use std::{
 };
 
 use super::{Server, ServerBuilder, builder::Settings};
-use crate::{dashboard::Dashboard, error::ServerError, typed::State};
+use crate::{
+    dashboard::{Dashboard, Pages},
+    error::ServerError,
+    typed::State,
+};
 
 impl<R> ServerBuilder<R> {
     /// Serves a web page that shows the status of the cluster. For the address `127.0.0.1:8080`, open
@@ -46,11 +50,15 @@ impl<R: State> Server<R> {
     }
 
     /// Serves the dashboard on this port, if there is one.
-    pub(super) fn serve_dashboard(&self, browsers: Option<TcpListener>) -> Result<(), ServerError> {
+    pub(super) fn serve_dashboard(
+        &self,
+        browsers: Option<TcpListener>,
+        logger: slog::Logger,
+    ) -> Result<(), ServerError> {
         let Some(listener) = browsers else { return Ok(()) };
-        let (cluster, logger) = (Arc::clone(&self.cluster), self.cluster.context.logger.clone());
+        let pages = Pages::new(Arc::clone(&self.reporter), Arc::clone(&self.metadata), self.metrics.clone());
         self.threads.lock().dashboard =
-            Some(Dashboard::start(listener, cluster, logger).map_err(ServerError::Thread)?);
+            Some(Dashboard::start(listener, pages, logger).map_err(ServerError::Thread)?);
         Ok(())
     }
 }

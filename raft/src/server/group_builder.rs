@@ -2,21 +2,32 @@
 
 use std::{any::type_name, sync::Arc, time::Duration};
 
+use super::Server;
 use crate::{
-    client::Group,
-    cluster::ClusterAgent,
+    admin::AdminError,
+    client::{ConnectionPool, Group},
+    cluster::MetadataStore,
+    env,
     error::ServerError,
-    group::GroupId,
-    node::internals::{ThreadRole, check_settings},
-    replica::GroupConfig,
-    transport::Transport,
+    group::{GroupId, MAIN_NAME, METADATA_NAME},
+    metadata::{GroupChange, MetadataCommand},
+    node::internals::ThreadRole,
+    replica::{GroupConfig, ReplicaSlot, Replicas},
     typed::State,
 };
 
-/// Configures and starts groups on this server. [`Server::group`](super::Server::group) returns one.
+/// The maximum length of a group's name in bytes.
+const NAME_MAX: usize = 200;
+
+/// The maximum number of groups that are created at once. Together they are as large as one large command.
+const CREATE_MAX: usize = 1_000;
+
+/// Configures and starts groups on this server. [`Server::group`] returns one.
 #[must_use = "call `start` to run the group"]
 pub struct GroupBuilder {
-    cluster: Arc<ClusterAgent>,
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    pool: Arc<ConnectionPool>,
     names: Vec<String>,
     on: Vec<String>,
     timeout: Duration,
@@ -24,9 +35,16 @@ pub struct GroupBuilder {
 }
 
 impl GroupBuilder {
-    pub(super) fn new(cluster: &Arc<ClusterAgent>, name: String) -> Self {
-        let (cluster, config) = (Arc::clone(cluster), cluster.config.for_named_group());
-        Self { cluster, names: vec![name], on: Vec::new(), timeout: Duration::MAX, config }
+    pub(super) fn new<R>(server: &Server<R>, name: String) -> Self {
+        Self {
+            metadata: Arc::clone(&server.metadata),
+            replicas: Arc::clone(&server.replicas),
+            pool: Arc::clone(&server.pool),
+            names: vec![name],
+            on: Vec::new(),
+            timeout: Duration::MAX,
+            config: server.replicas.config().for_named_group(),
+        }
     }
 
     /// Adds more groups, which [`start_all`](Self::start_all) starts together with the first one. Creating a thousand
@@ -101,14 +119,86 @@ impl GroupBuilder {
             return Err(ServerError::Config(reason.to_owned()));
         }
         // Otherwise the group would be created, and then wait for this replica.
-        let max_bytes =
-            self.cluster.context.transport.as_ref().map_or(usize::MAX, |it| it.sender().max_message_bytes());
-        check_settings(&self.config.raft, &self.config.node, max_bytes)?;
-        let groups = self.cluster.find_or_create(&self.names, &self.on, type_name::<R>(), self.timeout)?;
+        self.replicas.check_config(&self.config)?;
+        let groups = self.find_or_create(type_name::<R>())?;
         let open = |(name, group): (&String, GroupId)| {
-            let slot = self.cluster.open_group(group, name, self.config.clone(), state(name))?;
-            Ok(Group::local(slot, &self.cluster.pool))
+            let slot =
+                self.replicas.register(ReplicaSlot::new(group, name, self.config.clone(), state(name)))?;
+            if slot.ended().is_some() {
+                return Err(removed_meanwhile(name));
+            }
+            Ok(Group::local(slot, &self.pool))
         };
         self.names.iter().zip(groups).map(open).collect()
     }
+
+    /// Returns the ids of the groups. Creates those that do not exist.
+    fn find_or_create(&self, state_type: &str) -> Result<Vec<GroupId>, ServerError> {
+        let names = &self.names;
+        names.iter().try_for_each(|name| check_name(name))?;
+        let name = names.first().map_or("", String::as_str);
+        self.create_missing(state_type).map_err(|error| match (error, self.replicas.stop_reason()) {
+            (AdminError::Refused(reason), _) => {
+                ServerError::Refused(format!("the group {name} cannot be created: {reason}"))
+            }
+            (_, Some(reason)) => ServerError::Stopped(reason),
+            (_, None) => ServerError::TimedOut(format!(
+                "cannot find out whether the group {name} exists: check that this server and a majority of the servers are \
+                 running, then try again"
+            )),
+        })?;
+        names
+            .iter()
+            .map(|name| self.metadata.group_named(name).ok_or_else(|| removed_meanwhile(name)))
+            .collect()
+    }
+
+    fn create_missing(&self, state_type: &str) -> Result<(), AdminError> {
+        // An outdated table may contain groups whose removal another server has already reported as done.
+        self.metadata.sync_within(self.timeout)?;
+        let missing: Vec<_> =
+            self.names.iter().filter(|name| self.metadata.group_named(name).is_none()).collect();
+        // A follower must be able to forward a batch in one message.
+        for names in missing.chunks((self.replicas.config().raft.max_entry_bytes / 1024).clamp(1, CREATE_MAX))
+        {
+            let servers = self
+                .on
+                .iter()
+                .map(|server| self.metadata.server_named(server).map(|id| id.0))
+                .collect::<Result<Vec<_>, _>>()?;
+            let create = |name: &&String| {
+                let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());
+                MetadataCommand::Groups(GroupChange::Create {
+                    name,
+                    servers,
+                    clock_ms,
+                    state_type: state_type.to_owned(),
+                })
+            };
+            self.metadata.commit(&names.iter().map(create).collect::<Vec<_>>(), self.timeout)?;
+        }
+        Ok(())
+    }
+}
+
+fn check_name(name: &str) -> Result<(), ServerError> {
+    Err(ServerError::Config(match name.len() {
+        _ if ["", MAIN_NAME, METADATA_NAME].contains(&name) => {
+            format!(
+                "a group cannot have the name {name:?}: pass another one to `Server::group`, the same on all servers"
+            )
+        }
+        length if length > NAME_MAX => {
+            format!(
+                "the name of a group has {length} bytes, and {NAME_MAX} are allowed: choose a shorter one"
+            )
+        }
+        _ => return Ok(()),
+    }))
+}
+
+fn removed_meanwhile(name: &str) -> ServerError {
+    ServerError::Refused(format!(
+        "the group {name} was removed while it was started: start it again to have a new one"
+    ))
 }

@@ -50,15 +50,16 @@ pub use self::{
     group_builder::GroupBuilder,
 };
 use crate::{
-    admin::{Admin, GroupStatus, ServerStatus},
-    client::Group,
-    cluster::ClusterAgent,
+    admin::{Admin, GroupStatus, LocalServer, ServerStatus},
+    client::{ConnectionPool, Group},
+    cluster::{MetadataStore, Reporter},
     consensus::NodeId,
     env::{sync::Mutex, thread},
     group::GroupId,
     logging,
     metrics::Metrics,
     node::{StopReason, internals::ThreadRole},
+    replica::Replicas,
     typed::State,
 };
 pub use crate::{error::ServerError, replica::GroupConfig};
@@ -71,7 +72,12 @@ const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the 
 /// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
 pub struct Server<R> {
     main: Group<R>,
-    pub(crate) cluster: Arc<ClusterAgent>,
+    pub(crate) metadata: Arc<MetadataStore>,
+    pub(crate) pool: Arc<ConnectionPool>,
+    replicas: Arc<Replicas>,
+    reporter: Arc<Reporter>,
+    dispatcher: Arc<dyn LocalServer>,
+    metrics: Metrics,
     threads: Arc<Mutex<Threads>>,
 }
 
@@ -85,7 +91,7 @@ impl<R: State> Server<R> {
     /// Returns the id of the cluster, which you can [give to its clients](crate::client::ClientBuilder::cluster_id).
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
-        self.cluster.context.initial_members.cluster()
+        self.metadata.initial_members.cluster()
     }
 
     /// Like [`Group::with_timeout`], but returns a clone of the server.
@@ -97,7 +103,7 @@ impl<R: State> Server<R> {
     /// Returns an [`Admin`] with the timeout of this handle. This server executes its operations.
     #[must_use]
     pub fn admin(&self) -> Admin {
-        self.cluster.admin(self.main.timeout)
+        Admin::local(Arc::clone(&self.dispatcher), &self.pool, self.main.timeout)
     }
 
     /// Returns a builder for a **group**: another replicated state on the same servers, with its own leader.
@@ -122,7 +128,7 @@ impl<R: State> Server<R> {
     /// # }
     /// ```
     pub fn group(&self, name: impl Into<String>) -> GroupBuilder {
-        GroupBuilder::new(&self.cluster, name.into())
+        GroupBuilder::new(self, name.into())
     }
 
     /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server that has moved
@@ -130,21 +136,21 @@ impl<R: State> Server<R> {
     /// taken it.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeId, String)> {
-        self.cluster.context.metadata.listed_addresses().into_iter().collect()
+        self.metadata.listed_addresses().into_iter().collect()
     }
 
     /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as this server knows
     /// them. Does not wait.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupStatus> {
-        self.cluster.group_statuses(GroupId::MAIN, usize::MAX)
+        self.reporter.group_statuses(GroupId::MAIN, usize::MAX)
     }
 
     /// Returns the status of this server: its role, the other members, the disk, and its conditions (`docs/guide/conditions.md`).
     /// Does not wait, even if the disk or a state machine hangs.
     #[must_use]
     pub fn server_status(&self) -> ServerStatus {
-        self.cluster.server_status()
+        self.reporter.server_status()
     }
 
     /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them waits for no other server. From the first
@@ -152,15 +158,15 @@ impl<R: State> Server<R> {
     /// until they have answered, so call this when the program starts.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.cluster.observe();
-        self.cluster.metrics.clone()
+        self.reporter.observe();
+        self.metrics.clone()
     }
 
     /// Returns why the server has stopped by itself, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
         // The program may exit as soon as it knows the reason.
-        self.cluster.stop_reason().inspect(|_| logging::flush())
+        self.replicas.stop_reason().inspect(|_| logging::flush())
     }
 
     /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually calls
@@ -174,7 +180,7 @@ impl<R: State> Server<R> {
     /// In a closure or a method of a state, because the server cannot stop before that has returned.
     pub fn wait(&self) -> StopReason {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
-        self.cluster.metadata_replica.node.status_changes().for_each(drop);
+        self.metadata.replica.node.status_changes().for_each(drop);
         self.stop_reason().unwrap_or(StopReason::Requested)
     }
 
@@ -193,8 +199,7 @@ impl<R: State> Server<R> {
     pub fn run_until_signal(&self) -> Result<(), ServerError> {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
-        let (cancel, mut changes) =
-            (signals.canceller(), self.cluster.metadata_replica.node.status_changes());
+        let (cancel, mut changes) = (signals.canceller(), self.metadata.replica.node.status_changes());
         let watch = move || {
             changes.find(|status| status.stopped.is_some());
             cancel();
@@ -245,7 +250,12 @@ impl<R> Clone for Server<R> {
     fn clone(&self) -> Self {
         Self {
             main: self.main.clone(),
-            cluster: Arc::clone(&self.cluster),
+            metadata: Arc::clone(&self.metadata),
+            pool: Arc::clone(&self.pool),
+            replicas: Arc::clone(&self.replicas),
+            reporter: Arc::clone(&self.reporter),
+            dispatcher: Arc::clone(&self.dispatcher),
+            metrics: self.metrics.clone(),
             threads: Arc::clone(&self.threads),
         }
     }
@@ -253,6 +263,6 @@ impl<R> Clone for Server<R> {
 
 impl<R> fmt::Debug for Server<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("status", &self.cluster.main_status()).finish_non_exhaustive()
+        f.debug_struct("Server").field("status", &self.replicas.main_status()).finish_non_exhaustive()
     }
 }

@@ -7,12 +7,13 @@ use crate::{
     client::ConnectionPool,
     cluster::{RemotePeers, discover},
     consensus::{Envelope, NodeId, SnapshotStatus},
+    env,
     env::{Instant, thread},
     error::ServerError,
     group::GroupId,
     health::{Kind, raise},
     repair::{RepairState, Repairer},
-    replica::ServerContext,
+    replica::Replicas,
     task::block_on,
     transport::Inbox,
     util::backoff::Backoff,
@@ -36,22 +37,22 @@ impl StartingServer {
     /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other servers can read this one's log.
     pub(super) fn repair(
         &self,
-        context: &ServerContext,
+        replicas: &Replicas,
         pool: &ConnectionPool,
         group: GroupId,
         repairer: &mut Repairer,
     ) -> Result<(), ServerError> {
-        let Some(log) = context.log() else { return Ok(()) };
+        let Some(log) = replicas.log() else { return Ok(()) };
         let mut groups = vec![GroupId::METADATA, group];
         groups.dedup();
         groups.retain(|group| log.is_damaged(*group));
         if groups.is_empty() {
             return Ok(());
         }
-        let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, context.seed));
+        let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, env::random_u64()));
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
-            let peers = RemotePeers::new(pool, context, &addresses);
+            let peers = RemotePeers::new(pool, &replicas.metadata, &addresses);
             let reason = match repairer
                 .round(&log, &groups, &peers)
                 .into_iter()
@@ -62,7 +63,7 @@ impl StartingServer {
                 }
                 Some((_, RepairState::Underway | RepairState::NeedsSnapshot { .. })) => continue,
                 Some((_, RepairState::Repaired)) | None => {
-                    context.conditions.clear(Kind::DataDamaged);
+                    repairer.conditions.clear(Kind::DataDamaged);
                     return Ok(());
                 }
             };
@@ -75,14 +76,15 @@ impl StartingServer {
                 )));
             }
             raise!(
-                context.conditions,
+                repairer.conditions,
                 Kind::DataDamaged,
                 "this server cannot start yet, because its data are damaged: {reason}"
             );
 
             // The servers may have moved, and only some of them may know where the others are.
             addresses.extend(
-                block_on(discover(pool, context, &self.address, addresses.clone())).unwrap_or_default(),
+                block_on(discover(pool, &replicas.metadata, &self.address, addresses.clone()))
+                    .unwrap_or_default(),
             );
             thread::sleep(pauses.next());
         }

@@ -83,7 +83,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),
         ("timeout now", Message::TimeoutNow),
-("snapshot wanted", Message::SnapshotWanted { index: LogIndex(300) }),
+        ("snapshot wanted", Message::SnapshotWanted { index: LogIndex(300) }),
         ("read index", Message::ReadIndex { token: bytes("token") }),
         ("read index response", Message::ReadIndexResponse { token: bytes("token"), index: commit }),
     ]

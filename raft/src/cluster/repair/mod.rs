@@ -4,7 +4,9 @@
 //! of its own scrubs the log, and repairs whatever is damaged.
 
 mod peers;
+mod rebuild;
 mod source;
+mod state_copy;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,17 +15,17 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::{peers::RemotePeers, source::RepairSource};
-use super::{ClusterAgent, PROBE_TIMEOUT, Workers};
+pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, Workers};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
     group::GroupId,
-    health::Kind,
+    health::{Conditions, Kind},
     log::DiskLog,
     protocol::{Batch, GroupRequest},
     repair::{RepairState, Repairer, Scrubber},
-    replica::Replica,
+    replica::{Replica, Replicas},
     sessions::SessionCommand,
     task::{block_on, timeout},
 };
@@ -40,9 +42,12 @@ const GROUPS_PER_ROUND: usize = 256;
 /// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the thread that repairs the log of a running server remembers.
-struct Repairs {
-    cluster: Arc<ClusterAgent>,
+/// Scrubs and repairs the log of a running server.
+pub(crate) struct Repairs {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    conditions: Conditions,
     repairer: Repairer,
     /// The addresses that the program has given.
     seeds: Vec<String>,
@@ -53,27 +58,37 @@ struct Repairs {
     next_round: Instant,
 }
 
-impl ClusterAgent {
-    /// Starts the thread that scrubs and repairs the log. Close the connections before you stop it.
-    pub(crate) fn start_repairs(
-        self: &Arc<Self>,
-        threads: &mut Workers,
+impl Repairs {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        conditions: &Conditions,
         repairer: Repairer,
-        mut scrubber: Scrubber,
         seeds: Vec<String>,
-    ) -> io::Result<()> {
-        let (cluster, damaged, snapshotting) = (Arc::clone(self), BTreeMap::new(), BTreeSet::new());
-        let mut repairs =
-            Repairs { cluster, repairer, seeds, damaged, snapshotting, next_round: Instant::now() };
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            conditions: conditions.clone(),
+            repairer,
+            seeds,
+            damaged: BTreeMap::new(),
+            snapshotting: BTreeSet::new(),
+            next_round: Instant::now(),
+        }
+    }
+
+    /// Starts the thread that scrubs and repairs the log. Close the connections before you stop it.
+    pub(crate) fn start(mut self, threads: &mut Workers, mut scrubber: Scrubber) -> io::Result<()> {
         threads.repeat("quorate-repair", Duration::ZERO, move || {
-            let Some(log) = repairs.cluster.context.log() else { return INTERVAL };
-            repairs.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
-            if repairs.run(&log) { Duration::ZERO } else { INTERVAL }
+            let Some(log) = self.replicas.log() else { return INTERVAL };
+            self.repairer.metrics.scrubbed_bytes.inc_by(scrubber.step(&log));
+            if self.run(&log) { Duration::ZERO } else { INTERVAL }
         })
     }
-}
 
-impl Repairs {
     /// Runs a round for all damaged groups, if one is due. Returns whether the next one should follow at once.
     fn run(&mut self, log: &DiskLog) -> bool {
         // A log that has failed says so itself.
@@ -89,8 +104,7 @@ impl Repairs {
         groups = self.damaged.keys().copied().collect();
         let (mut waiting, mut is_underway) = (Vec::new(), false);
         for groups in groups.chunks(GROUPS_PER_ROUND) {
-            let (cluster, seeds) = (Arc::clone(&self.cluster), self.seeds.clone());
-            let peers = RemotePeers::new(&cluster.pool, &cluster.context, &seeds);
+            let peers = RemotePeers::new(&self.peers.pool, &self.metadata, &self.seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
                     RepairState::Repaired => self.finish(group),
@@ -115,7 +129,7 @@ impl Repairs {
             self.repairer.record(group, "a new snapshot has replaced them");
         }
         // The reconciler starts the replica.
-        self.cluster.context.metadata.mark_changed(group);
+        self.metadata.mark_changed(group);
     }
 
     /// Has the running node replace the damaged data with a snapshot of its own state, or stops it if it cannot. Returns
@@ -126,7 +140,7 @@ impl Repairs {
         index: LogIndex,
         in_other_state: Option<(NodeId, u64)>,
     ) -> String {
-        let Some(replica) = self.cluster.running_replica(group) else {
+        let Some(replica) = self.replicas.running(group) else {
             return "its replica is starting or stopping".to_owned();
         };
         if replica.node.last_applied() >= index {
@@ -159,7 +173,7 @@ impl Repairs {
                 format!("entry {index} of the metadata is damaged; start this server again to repair it");
             replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
         } else {
-            self.cluster.restart_replica(replica.group, || {});
+            self.replicas.restart(replica.group);
         }
     }
 
@@ -169,7 +183,7 @@ impl Repairs {
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
-                block_on(self.cluster.call(leader, request, PROBE_TIMEOUT));
+                let _response = block_on(self.peers.send(leader, request, PROBE_TIMEOUT));
             }
             // Without a leader, this wakes a replica that is quiesced.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),
@@ -186,9 +200,9 @@ impl Repairs {
             };
             format!(
                 "the data of {}{more} on this server are damaged: {reason}",
-                self.cluster.describe(*group)
+                self.metadata.describe(*group)
             )
         });
-        self.cluster.context.conditions.set(Kind::DataDamaged, message);
+        self.conditions.set(Kind::DataDamaged, message);
     }
 }

@@ -8,22 +8,24 @@ use std::{
     time::Duration,
 };
 
+use super::state_copy;
 use crate::{
-    client::{Connection, ConnectionPool, value_in},
-    cluster::{PROBE_TIMEOUT, state_copy},
+    admin::{rpc, rpc::Rpc as _},
+    client::{Connection, ConnectionPool},
+    cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
     node::Export,
-    protocol::{LogSummaries, PeerRequest, Response},
+    protocol::{PeerRequest, Response},
     repair::{Peers, Summaries},
-    replica::ServerContext,
+    replica::MetadataCache,
     task::{block_on, join_all},
 };
 
 /// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.
 pub(crate) struct RemotePeers<'a> {
     pool: &'a ConnectionPool,
-    context: &'a ServerContext,
+    metadata: &'a MetadataCache,
     addresses: BTreeSet<String>,
     /// Where the servers have answered.
     found: RefCell<BTreeMap<NodeId, String>>,
@@ -35,15 +37,15 @@ impl<'a> RemotePeers<'a> {
     /// `seeds` are the addresses that the program has given, or that other servers use.
     pub(crate) fn new(
         pool: &'a ConnectionPool,
-        context: &'a ServerContext,
+        metadata: &'a MetadataCache,
         seeds: impl IntoIterator<Item = &'a String>,
     ) -> Self {
-        let mut known = context.metadata.latest_addresses();
-        let own = known.remove(&context.server);
+        let mut known = metadata.latest_addresses();
+        let own = known.remove(&metadata.server);
         let addresses = known.into_values().chain(seeds.into_iter().cloned());
         let addresses =
             addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
-        Self { pool, context, addresses, found: RefCell::default(), lost: RefCell::default() }
+        Self { pool, metadata, addresses, found: RefCell::default(), lost: RefCell::default() }
     }
 
     /// Returns whether this server knows of no other one.
@@ -59,23 +61,23 @@ impl<'a> RemotePeers<'a> {
 
 impl Peers for RemotePeers<'_> {
     fn initial_members(&self, group: GroupId) -> Option<Membership> {
-        self.context.spec(group).map(|spec| spec.initial_members)
+        self.metadata.spec(group).map(|spec| spec.initial_members)
     }
 
     fn is_lost(&self, server: NodeId) -> bool {
         self.lost.borrow().contains(&server)
-            || self.context.metadata.read().members.get(server).is_some_and(|member| member.is_lost)
+            || self.metadata.snapshot().members.get(server).is_some_and(|member| member.is_lost)
     }
 
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
-        let request = &PeerRequest::Summaries(groups.to_vec()).into();
+        let request = &rpc::GetSummaries(groups.to_vec()).into();
         let ask = |address: String| async move {
             (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
         };
         let mut all = BTreeMap::<_, Summaries>::new();
         for (response, address) in block_on(join_all(self.addresses.iter().cloned().map(ask))) {
-            if let Ok((server, replicas, lost)) = response.and_then(value_in::<LogSummaries>)
-                && server != self.context.server
+            if let Ok((server, replicas, lost)) = response.and_then(rpc::GetSummaries::decode)
+                && server != self.metadata.server
             {
                 self.found.borrow_mut().insert(server, address);
                 self.lost.borrow_mut().extend(lost);
@@ -114,7 +116,7 @@ mod tests {
     fn peer_counts_as_lost_once_it_is_reported_as_lost() {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::open(directory.path()).start(()).unwrap();
-        let peers = RemotePeers::new(&server.cluster.pool, &server.cluster.context, []);
+        let peers = RemotePeers::new(&server.pool, &server.metadata, []);
         peers.lost.borrow_mut().insert(NodeId(9));
         assert_eq!([1, 9].map(|node| peers.is_lost(NodeId(node))), [false, true]);
     }

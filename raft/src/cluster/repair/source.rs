@@ -1,46 +1,48 @@
 //! Gives another server what it needs for a repair. These functions read the disk, so they may block.
 
-use std::{
-    io::{self, Write},
-    sync::Arc,
-};
+use std::{io, io::Write, sync::Arc};
 
-use crate::repair::export_of;
+use bytes::Bytes;
+
+use super::{rebuild::store_state, state_copy};
 use crate::{
-    cluster::{ClusterAgent, RESPONSE_TIMEOUT, state_copy},
+    cluster::RESPONSE_TIMEOUT,
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
-    node::{Consistency, Export, Outcome, internals::checkpoint_index},
-    protocol::{ReplicaSummary, Response},
-    replica::{Replica, ServerContext},
+    node::{Consistency, Outcome, internals::checkpoint_index},
+    protocol::{LogSummaries, ReplicaSummary},
+    repair::export_of,
+    replica::Replicas,
     task::{block_on, timeout},
 };
 
 /// The size of the entries in one response, in bytes, unless the first one is larger.
 const RESPONSE_BYTES: usize = 256 << 10;
 
-/// The data of a server.
+/// The data of a server, which may still be starting.
 pub(crate) struct RepairSource {
-    pub(crate) context: Arc<ServerContext>,
-    /// `None` while the server is starting.
-    pub(crate) cluster: Option<Arc<ClusterAgent>>,
+    replicas: Arc<Replicas>,
 }
 
 impl RepairSource {
-    fn log(&self) -> io::Result<DiskLog> {
-        self.context.log().ok_or_else(|| io::Error::other("it is stopping"))
+    pub(crate) const fn new(replicas: Arc<Replicas>) -> Self {
+        Self { replicas }
     }
 
-    pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<Response, StorageError> {
+    fn log(&self) -> io::Result<DiskLog> {
+        self.replicas.log().ok_or_else(|| io::Error::other("it is stopping"))
+    }
+
+    pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<LogSummaries, StorageError> {
         let replicas = groups.iter().map(|group| self.summary(*group)).collect::<Result<Vec<_>, _>>()?;
-        let metadata = self.cluster.as_ref().map(|cluster| cluster.context.metadata.read());
-        let lost = metadata.iter().flat_map(|metadata| metadata.members.matching(|member| member.is_lost));
-        Ok(Response::of(&(self.context.server, replicas, Vec::from_iter(lost))))
+        let metadata = &self.replicas.metadata;
+        let lost = metadata.snapshot().members.matching(|member| member.is_lost).collect();
+        Ok((metadata.server, replicas, lost))
     }
 
     fn summary(&self, group: GroupId) -> Result<Option<ReplicaSummary>, StorageError> {
-        let replica = self.replica(group);
+        let replica = self.replicas.running(group);
         let leader = replica.as_ref().filter(|replica| replica.leads());
         let leads_in = leader.map(|leader| leader.node.status().core.hard_state.term.0);
         let applied = replica
@@ -59,14 +61,14 @@ impl RepairSource {
         first: u64,
         last: u64,
         max_bytes: usize,
-    ) -> Result<Response, StorageError> {
+    ) -> Result<Vec<Bytes>, StorageError> {
         let reader = self
             .log()?
             .reader(group)?
             .filter(|_| first <= last)
             .ok_or(StorageError::Unavailable(LogIndex(first)))?;
         let entries = reader.entries(LogIndex(first), LogIndex(last), RESPONSE_BYTES.min(max_bytes / 2))?;
-        Ok(Response::Entries(entries.iter().map(wire::encode_entry).collect()))
+        Ok(entries.iter().map(wire::encode_entry).collect())
     }
 
     /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the running replica.
@@ -78,14 +80,11 @@ impl RepairSource {
         output: &mut dyn Write,
     ) -> io::Result<()> {
         if is_chosen {
-            let (cluster, replica) = self
-                .cluster
-                .as_ref()
-                .zip(self.replica(group))
-                .ok_or_else(|| io::Error::other("it runs no replica"))?;
-            cluster.store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
+            let replica =
+                self.replicas.running(group).ok_or_else(|| io::Error::other("it runs no replica"))?;
+            store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
-        let (stored, replica) = (self.stored_snapshot(group), self.replica(group));
+        let (stored, replica) = (self.stored_snapshot(group), self.replicas.running(group));
 
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {
@@ -105,9 +104,5 @@ impl RepairSource {
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
         let snapshot = self.log().ok()?.reader(group).ok()??.snapshot().ok()??;
         matches!(checkpoint_index(&snapshot), Ok(None)).then_some(snapshot)
-    }
-
-    fn replica(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.cluster.as_ref()?.running_replica(group)
     }
 }

@@ -6,7 +6,8 @@ use slog::Logger;
 
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
-    client::{ConnectionPool, RpcError, value_in},
+    admin::rpc::{self, Rpc as _},
+    client::{ConnectionPool, RpcError},
     cluster::{PAUSE, RESPONSE_TIMEOUT},
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
@@ -53,7 +54,7 @@ impl JoinService {
         if self.received.len() < RECEIVED_MAX {
             self.received.push((from, state, clock_ms));
         }
-        let respond = |state| Response::of(&(state, env::unix_millis()));
+        let respond = |state| rpc::Bootstrap::encode(Ok((state, env::unix_millis())));
         self.state.clone().map_or(Response::NoMember, respond)
     }
 }
@@ -151,11 +152,11 @@ impl Join<'_> {
     /// Exchanges states with the servers about which this one does not know enough yet.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<(), ServerError> {
         let (from, state) = (self.own.address.clone(), bootstrap.state());
-        let request = PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() }.into();
+        let request = rpc::Bootstrap(from, state).into();
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
         let mut received = Vec::new();
         for address in &pending {
-            if let Some(Ok((state, clock_ms))) = self.call(address, &request)?.map(value_in) {
+            if let Some(Ok((state, clock_ms))) = self.call(address, &request)?.map(rpc::Bootstrap::decode) {
                 received.push((address.clone(), state, clock_ms));
             }
         }
@@ -211,17 +212,17 @@ impl Join<'_> {
     /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
     fn ask_to_join(&mut self, address: &str) -> Result<Option<MemberInfo>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
-        let versions = self.call(address, &PeerRequest::Versions(vec![GroupId::MAIN]).into())?;
-        let Some(Ok(versions)) = versions.map(value_in::<Vec<VersionSupport>>) else { return Ok(None) };
+        let versions = self.call(address, &rpc::GetVersions(vec![GroupId::MAIN]).into())?;
+        let Some(Ok(versions)) = versions.map(rpc::GetVersions::decode) else { return Ok(None) };
         let needed = versions.first().map_or(1, |version| version.needed);
         VersionSupport { known: self.known, needed }.check()?;
-        let request = PeerRequest::Join { new_member: self.own.clone(), clock_ms: env::unix_millis() };
+        let request = rpc::Join(self.own.clone());
         match self.call(address, &request.into())? {
             Some(Response::Failed(reason)) => Err(ServerError::Refused(format!(
                 "{address} does not let this server join the cluster: {reason}"
             ))),
             Some(Response::Removed) => Err(ServerError::Removed),
-            response => Ok(response.and_then(|response| value_in(response).ok())),
+            response => Ok(response.and_then(|response| rpc::Join::decode(response).ok())),
         }
     }
 

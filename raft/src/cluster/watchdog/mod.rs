@@ -6,29 +6,34 @@
 //!
 //! A second thread [uses the disk](DiskProbe) regularly, so that a fault shows on an idle server too.
 
+mod disk_probe;
 mod progress;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    path::PathBuf,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use self::progress::{CheckTime, LagTimer, StallTimer};
-use super::{ClusterAgent, Workers, verification};
+use self::{
+    disk_probe::{DiskProbe, DiskStatus, PROBE_INTERVAL},
+    progress::{CheckTime, LagTimer, StallTimer},
+};
+use super::{MetadataStore, Peers, Verifier, Workers, verification::ADVICE};
 use crate::{
-    consensus::{NodeId, StateRole, StorageError, Term},
-    data_dir::{DataDir, MetaFile},
-    env::{File, FileSystem, Instant, OpenMode},
+    consensus::{NodeId, StateRole, Term},
+    data_dir::DataDir,
+    env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind, event},
     log::internals::DiskUsage,
     metadata::MemberState,
     node::{NodeStatus, internals::Call},
-    replica::{GroupConfig, Replica},
-    util::resource_errors::is_exhausted,
+    replica::{GroupConfig, Replica, Replicas},
 };
 
 /// The time between two checks.
@@ -54,7 +59,7 @@ const KINDS: &[Kind] = &[
 ];
 
 /// What the watchdog remembers between its checks.
-pub(super) struct Watchdog {
+struct Timers {
     time: CheckTime,
     last_check: Instant,
     disk: StallTimer,
@@ -72,7 +77,7 @@ pub(super) struct UnhealthyServers {
 
 /// One check.
 struct Check<'a> {
-    cluster: &'a ClusterAgent,
+    watchdog: &'a Watchdog,
     time: CheckTime,
     found: Vec<(Conditions, Kind, String)>,
     unhealthy: UnhealthyServers,
@@ -80,8 +85,8 @@ struct Check<'a> {
     behind: BTreeMap<NodeId, Vec<GroupId>>,
 }
 
-impl Watchdog {
-    pub(super) fn new(config: &GroupConfig) -> Self {
+impl Timers {
+    fn new(config: &GroupConfig) -> Self {
         let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
         let stall_time = election_timeout.saturating_mul(STALL_TIMEOUTS).max(STALL_TIME_MIN);
         Self {
@@ -102,41 +107,84 @@ impl Watchdog {
     }
 }
 
-impl ClusterAgent {
-    /// Starts the threads of the watchdog.
-    pub(crate) fn start_watchdog(
-        self: &Arc<Self>,
+/// Raises the conditions for what has stopped making progress.
+pub(crate) struct Watchdog {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    verifier: Arc<Verifier>,
+    conditions: Conditions,
+    /// How many log lines this server has dropped since the last check.
+    dropped_lines: Arc<AtomicU64>,
+    disk: Arc<Mutex<DiskStatus>>,
+    timers: Mutex<Timers>,
+}
+
+impl Watchdog {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        verifier: &Arc<Verifier>,
+        conditions: &Conditions,
+        dropped_lines: Arc<AtomicU64>,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            verifier: Arc::clone(verifier),
+            conditions: conditions.clone(),
+            dropped_lines,
+            disk: Arc::default(),
+            timers: Mutex::new(Timers::new(replicas.config())),
+        }
+    }
+
+    /// Starts the threads of the watchdog, which calls `after_check` after each of its regular checks.
+    pub(crate) fn start(
+        self: Arc<Self>,
         threads: &mut Workers,
         directory: &DataDir,
+        after_check: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
-        let (mut probe, cluster) = (DiskProbe::new(self, directory), Arc::clone(self));
-        threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run(&cluster))?;
-        let cluster = Arc::clone(self);
+        let mut probe = DiskProbe::new(&self, directory);
+        probe.measure();
+        threads.repeat("quorate-disk-probe", PROBE_INTERVAL, move || probe.run())?;
         threads.repeat("quorate-watchdog", INTERVAL, move || {
-            cluster.check_progress();
-            cluster.refresh_status();
+            self.check_progress();
+            after_check();
             INTERVAL
         })
     }
 
+    pub(super) fn disk_usage(&self) -> DiskUsage {
+        self.disk.lock().usage
+    }
+
     /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
     pub(super) fn check_progress(&self) -> UnhealthyServers {
-        let watchdog = &mut *self.watchdog.lock();
-        let (time, found, behind) = (watchdog.advance(), Vec::new(), BTreeMap::new());
-        let mut check = Check { cluster: self, time, found, unhealthy: UnhealthyServers::default(), behind };
-        check.disk(&mut watchdog.disk);
-        check.replicas(&mut watchdog.replicas);
-        check.leader_link(&mut watchdog.leader_link);
+        let timers = &mut *self.timers.lock();
+        let mut check = Check {
+            watchdog: self,
+            time: timers.advance(),
+            found: Vec::new(),
+            unhealthy: UnhealthyServers::default(),
+            behind: BTreeMap::new(),
+        };
+        check.disk(&mut timers.disk);
+        check.replicas(&mut timers.replicas);
+        check.leader_link(&mut timers.leader_link);
         check.followers();
         check.groups();
-        if self.context.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
+        if self.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
             let message = "this server drops log lines, because its logger is blocked or panics: check the program that reads the log";
-            event!(self.context.conditions, "log_lines_dropped", "{message}");
+            event!(self.conditions, "log_lines_dropped", "{message}");
         }
-        if let Some(transport) = &self.context.transport {
+        if let Some(transport) = &self.peers.transport {
             transport.check_credentials();
         }
-        self.context.conditions.replace(KINDS, &check.found);
+        self.conditions.replace(KINDS, &check.found);
         check.unhealthy
     }
 }
@@ -144,7 +192,7 @@ impl ClusterAgent {
 impl Check<'_> {
     /// Adds a condition of a group.
     fn add(&mut self, group: &str, kind: Kind, message: String) {
-        self.found.push((self.cluster.context.conditions.of_group(group), kind, message));
+        self.found.push((self.watchdog.conditions.of_group(group), kind, message));
     }
 
     fn mark_unhealthy(&mut self, group: GroupId, server: NodeId) {
@@ -152,15 +200,14 @@ impl Check<'_> {
     }
 
     fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
-        let (cluster, own) = (self.cluster, self.cluster.context.server);
-        let slots: Vec<_> = cluster.slots.read().values().cloned().collect();
+        let Watchdog { metadata, replicas, .. } = self.watchdog;
+        let own = metadata.server;
+        let slots = replicas.slots();
         let mut running = Vec::with_capacity(slots.len());
         for slot in slots {
             // After the end of the server, this says why it has stopped.
-            let last = || {
-                (slot.group == GroupId::MAIN && cluster.stop_reason().is_some())
-                    .then(|| cluster.main_replica())
-            };
+            let last =
+                || (slot.group == GroupId::MAIN && replicas.stop_reason().is_some()).then(|| replicas.main());
             let Some(replica) = slot.replica().or_else(last) else { continue };
             running.push(slot.group);
             if !self.replica(&slot.name, &replica, monitors.entry(slot.group).or_default()) {
@@ -168,23 +215,24 @@ impl Check<'_> {
             }
         }
         monitors.retain(|group, _| running.binary_search(group).is_ok());
-        let missing: Vec<_> = {
-            let groups = &cluster.context.metadata.read().groups;
-            let here = groups.groups().filter(|(_, placement)| placement.replica_on(own).is_some());
-            let missing = here.filter(|(group, _)| running.binary_search(group).is_err());
-            missing.map(|(group, placement)| (group, placement.name.clone())).collect()
-        };
-        for (group, name) in missing {
+        for (group, placement) in metadata.snapshot().groups.groups() {
+            if placement.replica_on(own).is_none() || running.binary_search(&group).is_ok() {
+                continue;
+            }
             self.mark_unhealthy(group, own);
-            // A program cannot start its groups before the metadata are current.
-            if cluster.slot(group).is_some() || !cluster.context.metadata.has_synced() {
-                self.add(&name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
+            let name = &placement.name;
+            let slot = replicas.slot(group);
+            if let Some(reason) = slot.as_ref().and_then(|slot| slot.failure()) {
+                self.add(name, Kind::Stopped, format!("this replica cannot start, and has {reason}"));
+            } else if slot.is_some() || !metadata.has_synced() {
+                // A program cannot start its groups before the metadata are current.
+                self.add(name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
             } else {
                 let message = format!(
                     "the group {name} must have a replica on this server, but this program does not start it: call \
                      `server.group({name:?}).start(…)` on every server"
                 );
-                self.add(&name, Kind::GroupNotStarted, message);
+                self.add(name, Kind::GroupNotStarted, message);
             }
         }
     }
@@ -192,17 +240,17 @@ impl Check<'_> {
     /// Checks that this server can send to the leader of the main group. Each direction has its own connection, so a follower may
     /// still hear the heartbeats of a leader that gets none of its answers.
     fn leader_link(&mut self, timer: &mut StallTimer) {
-        let context = &self.cluster.context;
+        let Watchdog { metadata, replicas, peers, .. } = self.watchdog;
         let is_connected = |leader: &NodeId| {
-            *leader == context.server
-                || context
+            *leader == metadata.server
+                || peers
                     .transport
                     .as_ref()
                     .is_none_or(|transport| transport.connected_peers().contains(leader))
         };
-        let leader = self.cluster.main_status().core.leader.filter(|leader| !is_connected(leader));
+        let leader = replicas.main_status().core.leader.filter(|leader| !is_connected(leader));
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
-            self.mark_unhealthy(GroupId::MAIN, context.server);
+            self.mark_unhealthy(GroupId::MAIN, metadata.server);
             let message = format!(
                 "this server hears its leader {leader}, but cannot send to it, so it falls behind and cannot pass on requests: check \
                  the network and the firewall between them"
@@ -215,29 +263,29 @@ impl Check<'_> {
     fn followers(&mut self) {
         for (server, groups) in &self.behind {
             let Some((group, others)) = groups.split_first() else { continue };
-            let (group, more) = (self.cluster.describe(*group), others.len());
+            let (group, more) = (self.watchdog.metadata.describe(*group), others.len());
             let more = if more == 0 { String::new() } else { format!(" and in {more} more") };
             let message = format!(
                 "{server} does not keep up with the log in {group}{more}: check its status, its disk and its network"
             );
-            self.found.push((self.cluster.context.conditions.about(*server), Kind::FollowerBehind, message));
+            self.found.push((self.watchdog.conditions.about(*server), Kind::FollowerBehind, message));
         }
     }
 
     /// Adds the conditions of groups that work, but need an operator.
     fn groups(&mut self) {
-        for difference in self.cluster.differences() {
-            let message = format!("a comparison has found that {difference}: {}", verification::ADVICE);
+        for difference in self.watchdog.verifier.differences() {
+            let message = format!("a comparison has found that {difference}: {}", ADVICE);
             self.add(&difference.group, Kind::ReplicasDiffer, message);
         }
-        let (context, leads) = (&self.cluster.context, self.cluster.metadata_replica.leads());
-        let metadata = context.metadata.read();
+        let leads = self.watchdog.metadata.replica.leads();
+        let metadata = self.watchdog.metadata.snapshot();
         let mut leaving = metadata.members.in_state(MemberState::Leaving).filter(|_| leads);
         if let Some((server, reason)) =
             leaving.find_map(|server| Some((server, metadata.groups.removal_blocker(server)?)))
         {
             let message = format!("the cluster cannot remove {server} yet: {reason}");
-            self.found.push((context.conditions.clone(), Kind::RemovalDelayed, message));
+            self.found.push((self.watchdog.conditions.clone(), Kind::RemovalDelayed, message));
         }
     }
 }
@@ -342,7 +390,7 @@ impl Check<'_> {
         // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
-            && self.cluster.context.metadata.has_synced();
+            && self.watchdog.metadata.has_synced();
         // Without a leader, the node raises a condition itself.
         if (has_started && !monitor.applied.is_late)
             || (status.core.leader.is_none() && status.counters.leader_changes > 0)
@@ -392,117 +440,9 @@ impl Check<'_> {
     }
 }
 
-/// The time between two probes.
-const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The sizes are measured in one of this many probes, because there may be thousands of files.
-const PROBES_TO_MEASURE: u64 = 5;
-
-/// What the probes have found.
-#[derive(Clone, Default)]
-pub(super) struct DiskStatus {
-    /// The number of the probe that is in progress.
-    running: Option<u64>,
-    /// The error of the last probe.
-    error: Option<String>,
-    pub(super) usage: DiskUsage,
-}
-
-/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
-/// would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
-struct DiskProbe {
-    files: Arc<dyn FileSystem>,
-    identity: Arc<MetaFile>,
-    /// The directories in which the server creates files.
-    directories: [PathBuf; 4],
-    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
-    scratch: Option<Box<dyn File>>,
-    count: u64,
-}
-
-impl DiskProbe {
-    fn new(cluster: &ClusterAgent, directory: &DataDir) -> Self {
-        measure(cluster);
-        let (files, identity) = (directory.shared_files(), Arc::clone(&directory.identity_file));
-        let directories = ["", "log", "arriving", "states"].map(|name| directory.join(name));
-        Self { files, identity, directories, scratch: directory.scratch_file().ok(), count: 0 }
-    }
-
-    /// Makes one probe. Returns the pause before the next one.
-    fn run(&mut self, cluster: &ClusterAgent) -> Duration {
-        self.count += 1;
-        cluster.disk.lock().running = Some(self.count);
-        let error = match self.check_log(cluster) {
-            Ok(()) => self
-                .write()
-                .err()
-                .map(|error| error.to_string())
-                .or_else(|| self.find_unwritable())
-                .or_else(|| self.repair_files(cluster)),
-            Err(error) => {
-                let text = error.to_string();
-                // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
-                let reason = error.into();
-                cluster.replicas().iter().for_each(|replica| replica.node.fail(Clone::clone(&reason)));
-                Some(text)
-            }
-        };
-        if self.count.is_multiple_of(PROBES_TO_MEASURE) {
-            measure(cluster);
-        }
-        let mut status = cluster.disk.lock();
-        (status.running, status.error) = (None, error);
-        PROBE_INTERVAL
-    }
-
-    /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
-    fn check_log(&self, cluster: &ClusterAgent) -> Result<(), StorageError> {
-        let Some(log) = cluster.context.log() else { return Ok(()) };
-        log.check()?;
-        match self.files.open(&self.identity.path, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(log.fail_without(&self.identity.path))
-            }
-            Ok(_) | Err(_) => Ok(()),
-        }
-    }
-
-    /// Repairs the small files without which the server would not start. Describes one that stays damaged.
-    fn repair_files(&self, cluster: &ClusterAgent) -> Option<String> {
-        let context = &cluster.context;
-        // While the log is open, no other server can run in this directory.
-        let _log = context.log()?;
-        self.identity.repair(&context.logger).or(context.failures.skips.file.repair(&context.logger))
-    }
-
-    /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.
-    fn find_unwritable(&self) -> Option<String> {
-        self.directories.iter().find_map(|directory| {
-            let error = self.files.check_writable(directory).err()?;
-            matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
-                .then(|| format!("it cannot create files in {}: {error}", directory.display()))
-        })
-    }
-
-    fn write(&self) -> io::Result<()> {
-        let Some(file) = &self.scratch else { return Ok(()) };
-        match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
-            // The log has reserved its room, and says itself when that is used up.
-            Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
-            written => written,
-        }
-    }
-}
-
-fn measure(cluster: &ClusterAgent) {
-    if let Some(usage) = cluster.context.log().and_then(|log| log.disk_usage()) {
-        cluster.disk.lock().usage = usage;
-    }
-}
-
 impl Check<'_> {
     fn disk(&mut self, probes: &mut StallTimer) {
-        let DiskStatus { running, error, .. } = self.cluster.disk.lock().clone();
+        let DiskStatus { running, error, .. } = self.watchdog.disk.lock().clone();
         let stalled = probes.observe(running, self.time).map(|lasted| {
             format!(
                 "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the \
@@ -512,8 +452,7 @@ impl Check<'_> {
         let failed = error.map(|error| format!("this server cannot store its data: {error}"));
         for (kind, message) in [(Kind::DiskStalled, stalled), (Kind::DiskFailed, failed)] {
             self.unhealthy.is_server_unhealthy |= message.is_some();
-            self.found
-                .extend(message.map(|message| (self.cluster.context.conditions.clone(), kind, message)));
+            self.found.extend(message.map(|message| (self.watchdog.conditions.clone(), kind, message)));
         }
     }
 }

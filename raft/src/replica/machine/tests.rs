@@ -50,6 +50,7 @@ impl Host {
             is_changed: false,
             last_at_start: LogIndex::ZERO,
             is_digest_due: false,
+            _alive: Arc::default(),
         });
         let applied = machine.recover().unwrap().unwrap_or_default();
         (machine, applied)

@@ -7,27 +7,53 @@
 //! The entries that have caused the difference could cause another one if they were applied again. So the source of the copy also
 //! makes a snapshot, and both discard these entries.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::OPERATION_TIMEOUT;
+use super::state_copy;
 use crate::{
-    admin::{AdminError, BlockedOn, ReplicaStatus, refused},
-    cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT, state_copy},
+    admin::{AdminError, BlockedOn, refused, rpc},
+    cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
     consensus::{LogIndex, NodeId},
     env::Instant,
     group::{GroupId, server_of},
+    health::Conditions,
     node::{Export, Outcome},
     protocol::{AdminCommand, AdminRequest, Response},
-    replica::Replica,
+    replica::{Replica, Replicas, Suspended},
     task::{block_on, timeout},
 };
 
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
-impl ClusterAgent {
+/// Rebuilds replicas.
+pub(crate) struct Rebuilder {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    verifier: Arc<Verifier>,
+    conditions: Conditions,
+}
+
+impl Rebuilder {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        verifier: &Arc<Verifier>,
+        conditions: &Conditions,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            verifier: Arc::clone(verifier),
+            conditions: conditions.clone(),
+        }
+    }
+
     /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
     pub(crate) fn rebuild(
         &self,
@@ -42,17 +68,17 @@ impl ClusterAgent {
                 "{server} cannot be rebuilt from itself: choose a server whose state is right"
             ));
         }
-        if server == self.context.server {
+        if server == self.metadata.server {
             return self.rebuild_replica(group, from, blocked_on);
         }
         let request = AdminRequest::Execute { id, command: AdminCommand::Rebuild { group, server, from } };
         let mut answered = Instant::now();
-        self.retry(OPERATION_TIMEOUT, |_| {
-            match block_on(self.call(server, request.clone(), PROBE_TIMEOUT)) {
-                Some(Response::Done) => return Some(Ok(())),
-                Some(Response::Failed(reason)) => return Some(refused(reason)),
-                Some(Response::Unknown) => return Some(Err(AdminError::Aborted)),
-                Some(Response::InProgress(text)) => {
+        self.metadata.retry(OPERATION_TIMEOUT, |_| {
+            match block_on(self.peers.send(server, request.clone(), PROBE_TIMEOUT)) {
+                Ok(Response::Done) => return Some(Ok(())),
+                Ok(Response::Failed(reason)) => return Some(refused(reason)),
+                Ok(Response::Unknown) => return Some(Err(AdminError::Aborted)),
+                Ok(Response::InProgress(text)) => {
                     blocked_on.set(text);
                     answered = Instant::now();
                 }
@@ -71,24 +97,23 @@ impl ClusterAgent {
         from: NodeId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
-        let (server, what) = (self.context.server, self.describe(group));
+        let (server, what) = (self.metadata.server, self.metadata.describe(group));
         let failed = |reason: &str| {
             AdminError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
         };
-        let replica = self.running_replica(group).filter(|_| group != GroupId::METADATA);
+        let replica = self.replicas.running(group).filter(|_| group != GroupId::METADATA);
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
         self.check_rebuild(&replica, from).map_err(|reason| failed(&reason))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
-        let replaced = self.restart_replica(group, || self.replace_state(&replica, from));
-        let replaced =
-            replaced.ok_or_else(|| failed("it does not run there, or does not start again: see the log"))?;
-        replaced.map_err(|error| failed(&error.to_string()))?;
-        info!(self.context.logger, # "resolved", "the replica of {what} on this server was rebuilt from {from}");
+        let not_running = || failed("it does not run there, or does not start again: see the log");
+        let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
+        self.replace_state(&suspended, &replica, from).map_err(|error| failed(&error.to_string()))?;
+        drop(suspended);
+        let replica = self.replicas.get(group).ok_or_else(not_running)?;
+        info!(self.conditions.logger(), # "resolved", "the replica of {what} on this server was rebuilt from {from}");
         // The servers report a difference until a comparison shows that it has ended.
-        if let Some(replica) = self.running_replica(group) {
-            block_on(timeout(RESPONSE_TIMEOUT, replica.read_barrier()));
-            block_on(self.add_digest_entry(&replica));
-        }
+        block_on(timeout(RESPONSE_TIMEOUT, replica.read_barrier()));
+        let _index = block_on(self.verifier.add_digest_entry(group));
         Ok(())
     }
 
@@ -96,15 +121,12 @@ impl ClusterAgent {
     /// voters has to wait in any case.
     fn check_rebuild(&self, replica: &Replica, from: NodeId) -> Result<(), String> {
         let membership = replica.node.status().core.membership;
-        if !membership.members().any(|node| server_of(node) == from) {
+        let Some(source) = membership.members().find(|node| server_of(*node) == from) else {
             return Err(format!("{from} has no replica of the group, so choose another server"));
-        }
-        let request = AdminRequest::ReplicaStatus(replica.group);
-        let running = block_on(
-            self.admin(PROBE_TIMEOUT).ask_all::<ReplicaStatus>(self.addresses_of(replica), &request),
-        );
-        let source = running.get(&from).and_then(|answer| answer.as_ref().ok());
-        let source = source.ok_or_else(|| {
+        };
+        let request = rpc::GetReplicaStatus(replica.group);
+        let running = block_on(self.peers.call_all(membership.members(), request, PROBE_TIMEOUT));
+        let source = running.get(&source).ok_or_else(|| {
             format!("{from} gives no copy, because it does not answer, or does not run the group")
         })?;
         if source.failure.is_some() {
@@ -112,8 +134,7 @@ impl ClusterAgent {
                 "{from} gives no copy, because its state has failed: choose a server whose state is right"
             ));
         }
-        let is_running =
-            |node| node != replica.id() && running.get(&server_of(node)).is_some_and(Result::is_ok);
+        let is_running = |node| node != replica.id() && running.contains_key(&node);
         let voters = &membership.voters;
         let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
         if is_needed {
@@ -124,43 +145,39 @@ impl ClusterAgent {
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
-    fn replace_state(&self, stopped: &Replica, from: NodeId) -> io::Result<()> {
-        let (group, log) = (stopped.group, self.context.log().ok_or(io::ErrorKind::Interrupted)?);
+    fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: NodeId) -> io::Result<()> {
+        let (group, log) = (stopped.group, self.replicas.log().ok_or(io::ErrorKind::Interrupted)?);
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
-        let copy = state_copy::fetch(&self.connection_to(from), group, at_least, true);
+        let copy = state_copy::fetch(&self.peers.connection_to(from), group, at_least, true);
         let Export { last, membership, write, .. } =
             copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
         // A state on disk that has as many entries as the snapshot would be used in its place. If the server crashes before this,
         // the rebuild has not succeeded, and the next comparison reports the difference again.
-        self.context.states.dir(group, stopped.id()).discard()
+        suspended.discard_state(stopped.id())
     }
+}
 
-    /// Has a replica that was chosen as the right one store its state, when that contains the entries up to `at_least`. Otherwise
-    /// it would apply its log again after a restart, perhaps with another result.
-    pub(in crate::cluster) fn store_state(
-        &self,
-        replica: &Replica,
-        at_least: LogIndex,
-    ) -> Result<(), String> {
-        let node = &replica.node;
-        let caught_up = self.retry(CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
-        caught_up.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
-        let (last, failed_before, mut is_first) =
-            (node.last_applied(), node.status().counters.snapshots_failed, true);
-        let stored = self.retry(OPERATION_TIMEOUT, |_| {
-            let status = node.status();
-            if status.failure.is_some()
-                || status.stopped.is_some()
-                || status.counters.snapshots_failed > failed_before
-            {
-                return Some(Err(AdminError::Aborted));
-            }
-            (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
-                .then_some(Ok(()))
-        });
-        stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
-    }
+/// Has a replica that was chosen as the right one store its state, when that contains the entries up to `at_least`. Otherwise
+/// it would apply its log again after a restart, perhaps with another result.
+pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), String> {
+    let node = &replica.node;
+    let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
+    caught_up.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
+    let (last, failed_before, mut is_first) =
+        (node.last_applied(), node.status().counters.snapshots_failed, true);
+    let stored = retry(replica, OPERATION_TIMEOUT, |_| {
+        let status = node.status();
+        if status.failure.is_some()
+            || status.stopped.is_some()
+            || status.counters.snapshots_failed > failed_before
+        {
+            return Some(Err(AdminError::Aborted));
+        }
+        (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
+            .then_some(Ok(()))
+    });
+    stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
 }

@@ -1,26 +1,37 @@
 //! The metrics of a server's groups. There is only one number for all groups together, because ten thousand groups
 //! would make the page too large.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
-use super::ClusterAgent;
+use super::Reporter;
 use crate::{
     consensus::StateRole,
-    group::GroupId,
-    metrics::{Encoder, MetricSource},
+    metrics::{Encoder, MetricSource, Metrics},
 };
 
 /// The metrics of a server, unless it has stopped.
-pub(super) struct ClusterMetrics(pub(super) Weak<ClusterAgent>);
+struct ClusterMetrics(Weak<Reporter>);
 
 impl MetricSource for ClusterMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
-        let Some(cluster) = self.0.upgrade() else { return };
-        cluster.main_status().collect(out);
-        cluster.main_replica().session_usage().collect(out);
-        cluster.metadata_replica.node.collect_host(out);
+        if let Some(reporter) = self.0.upgrade() {
+            reporter.collect(out);
+        }
+    }
+}
+
+impl Reporter {
+    /// Returns new metrics with those of the groups, which do not keep the server alive.
+    pub(crate) fn new_metrics(self: &Arc<Self>) -> Metrics {
+        Metrics::new(self.metadata.server, Arc::new(ClusterMetrics(Arc::downgrade(self))), Arc::default())
+    }
+
+    fn collect(&self, out: &mut Encoder<'_>) {
+        self.replicas.main_status().collect(out);
+        self.replicas.main().session_usage().collect(out);
+        self.metadata.replica.node.collect_host(out);
         let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
-        for replica in cluster.replicas().iter().filter(|replica| replica.group > GroupId::MAIN) {
+        for replica in self.replicas.all().iter().filter(|replica| replica.group.is_named()) {
             let status = replica.node.status();
             applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
@@ -34,20 +45,20 @@ impl MetricSource for ClusterMetrics {
         out.gauges("quorate_group_replicas", help, "state", states);
         let help = "Log entries that the replicas of groups on this server have applied";
         out.counter("quorate_group_entries_applied", help, applied);
-        let failures = &cluster.context.failures;
+        let failures = &self.replicas.failures;
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
         out.gauge("quorate_groups_failed", help, failures.halted().len() as u64);
-        let converging = cluster.context.metadata.read().groups.converging().count();
+        let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);
-        cluster.collect_comparisons(out);
-        let disk = cluster.disk.lock().usage;
+        self.verifier.collect_comparisons(out);
+        let disk = self.watchdog.disk_usage();
         let help = "Free space on the disk with the server's data, updated every few seconds";
         disk.free_bytes.iter().for_each(|free| out.gauge("quorate_disk_free_bytes", help, *free));
         let help = "The size of the log's files, with its snapshots";
         out.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
         // Zero would raise a false alarm before the first status.
-        let Some(tolerance) = cluster.observed().map(|(_, status)| status.health.fault_tolerance) else {
+        let Some(tolerance) = self.observed().map(|(_, status)| status.health.fault_tolerance) else {
             return;
         };
         let help = "1 if every group has a majority of healthy voters, by the statuses that this server has last got";

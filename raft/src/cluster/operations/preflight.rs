@@ -1,19 +1,15 @@
 //! Checks before an operation that it relies only on servers that the status calls healthy.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use super::OPERATION_TIMEOUT;
+use super::Operations;
 use crate::{
-    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
-    cluster::{ClusterAgent, PROBE_TIMEOUT},
+    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth},
+    cluster::PROBE_TIMEOUT,
     consensus::NodeId,
-    env::Instant,
     group::{MAIN_NAME, METADATA_NAME, describe_group, server_of},
     metadata::{ClusterMetadata, MetadataCommand},
 };
-
-/// How long an operation waits for a server that is not healthy, but may only be starting.
-pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
 fn check_failed(consequence: &str, server: NodeId, problem: Unhealthy<'_>) -> AdminError {
@@ -22,7 +18,7 @@ fn check_failed(consequence: &str, server: NodeId, problem: Unhealthy<'_>) -> Ad
     if problem.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
 }
 
-impl ClusterAgent {
+impl Operations {
     /// Runs `check` on the statuses of all servers. Refuses the operation if it fails for the whole grace period, or because of
     /// a fault.
     pub(super) fn preflight<T>(
@@ -30,27 +26,9 @@ impl ClusterAgent {
         blocked_on: &BlockedOn,
         check: impl Fn(&VoterHealth<'_>) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
-        self.retry_with_grace(blocked_on, || {
-            let servers = self.collect_status(PROBE_TIMEOUT).servers;
+        self.metadata.retry_with_grace(blocked_on, || {
+            let servers = self.peers.collect_status(PROBE_TIMEOUT).servers;
             check(&VoterHealth::new(&servers).accepting_failed_groups()).map(Some)
-        })
-    }
-
-    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only after the grace period.
-    pub(super) fn retry_with_grace<T>(
-        &self,
-        blocked_on: &BlockedOn,
-        attempt: impl Fn() -> Result<Option<T>, AdminError>,
-    ) -> Result<T, AdminError> {
-        let begin = Instant::now();
-        self.retry(OPERATION_TIMEOUT, |_| {
-            let is_last = begin.elapsed() >= GRACE_PERIOD;
-            match attempt() {
-                Err(AdminError::InProgress(reason)) if is_last => return Some(refused(reason)),
-                Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
-                end => return end.transpose(),
-            }
-            None
         })
     }
 }

@@ -1,23 +1,33 @@
 //! The status of this server, of its replicas and of the groups, and what it has last learned about the whole cluster.
 
+mod metrics;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
-use super::{ClusterAgent, watchdog::UnhealthyServers};
+use slog::info;
+
+use super::{
+    EventLog, MetadataStore, Peers, Verifier, Watchdog, reconciler::when, watchdog::UnhealthyServers,
+};
 use crate::{
     NodeId,
     admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
-    env::{self, Instant},
-    group::{GroupId, MAIN_NAME, METADATA_NAME, describe_group, server_of},
-    health::Kind,
-    metadata::{MemberState, Placement},
-    node::{NodeStatus, RefusalReason},
+    env,
+    env::{Instant, sync::Mutex},
+    group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
+    health::{Conditions, Kind},
+    metadata::{Member, MemberState, Placement},
+    node::NodeStatus,
     protocol::ReplicaProgress,
-    replica::Replica,
-    util::millis,
+    replica::{Replica, Replicas},
+    util::{list, millis},
 };
 
 /// A status describes at most this many replicas that have failed.
@@ -30,42 +40,95 @@ const UNHEALTHY_GROUPS_MAX: usize = 100;
 const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl ClusterAgent {
-    pub(super) fn name_of(&self, group: GroupId) -> String {
-        self.context.metadata.read().name_of(group)
+/// Tells operators and other servers how this server is doing.
+pub(crate) struct Reporter {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    watchdog: Arc<Watchdog>,
+    verifier: Arc<Verifier>,
+    conditions: Conditions,
+    events: EventLog,
+    started: Instant,
+    /// Whether the metrics or the dashboard show the status of the cluster, and the last one with its time.
+    is_observed: AtomicBool,
+    observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
+}
+
+impl Reporter {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        watchdog: &Arc<Watchdog>,
+        verifier: &Arc<Verifier>,
+        conditions: &Conditions,
+        events: EventLog,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            watchdog: Arc::clone(watchdog),
+            verifier: Arc::clone(verifier),
+            conditions: conditions.clone(),
+            events,
+            started: Instant::now(),
+            is_observed: AtomicBool::new(false),
+            observed: Mutex::default(),
+        }
     }
 
-    /// Names a group for an operator.
-    pub(super) fn describe(&self, group: GroupId) -> String {
-        describe_group(&self.name_of(group))
+    /// Logs when the server has its role and a leader for the first time.
+    pub(crate) async fn log_readiness(&self) {
+        let metadata = &self.metadata;
+        let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Active;
+        let ready = || {
+            let main = metadata.has_synced().then(|| self.replicas.main_status().core)?;
+            let has_role = main.membership.voters.contains(main.id)
+                || metadata.snapshot().members.get(main.id).is_some_and(is_learner);
+            (has_role && main.leader.is_some()).then_some(main)
+        };
+        let main = when(ready).await;
+        let commit = self.replicas.main_status().leader_commit;
+        when(|| (self.replicas.main_status().core.applied >= commit).then_some(())).await;
+        let others = main.membership.voters.incoming.nodes().iter().filter(|node| **node != main.id);
+        let others = list(others);
+        let together = if others.is_empty() { others } else { format!(", together with {others}") };
+        info!(self.conditions.logger(), "ready for commands and reads{together}");
+        // The reconciler would end with this loop.
+        std::future::pending().await
     }
 
     /// Returns the status of this server, without waiting.
     pub(crate) fn server_status(&self) -> ServerStatus {
-        let (unhealthy, context, main) = (self.check_progress(), &self.context, self.main_replica());
-        let (node, disk) = (self.main_status(), self.disk.lock().clone());
+        let unhealthy = self.watchdog.check_progress();
+        let main = self.replicas.main();
+        let node = self.replicas.main_status();
+        let disk = self.watchdog.disk_usage();
         let (quorums, unhealthy) = self.quorums(&node, unhealthy);
         let has_joined = |state| matches!(state, MemberState::Active | MemberState::Changing);
         let read_replicas =
-            context.metadata.read().members.matching(|it| it.is_learner && has_joined(it.state)).collect();
+            self.metadata.snapshot().members.matching(|it| it.is_learner && has_joined(it.state)).collect();
         ServerStatus {
-            cluster: context.initial_members.cluster(),
-            id: context.server,
-            address: context.metadata.address_of(context.server).unwrap_or_default(),
+            cluster: self.metadata.initial_members.cluster(),
+            id: self.metadata.server,
+            address: self.metadata.address_of(self.metadata.server).unwrap_or_default(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: env::unix_millis(),
             uptime_ms: millis(self.started.elapsed()),
             main: self.replica_status(&main, &node),
-            addresses: context.metadata.latest_addresses(),
+            addresses: self.metadata.latest_addresses(),
             read_replicas,
-            log_bytes: disk.usage.used_bytes,
-            allocated_bytes: disk.usage.allocated_bytes,
-            free_bytes: disk.usage.free_bytes,
+            log_bytes: disk.used_bytes,
+            allocated_bytes: disk.allocated_bytes,
+            free_bytes: disk.free_bytes,
             totals: main.node.totals(),
-            conditions: context.conditions.list(),
-            differences: self.differences(),
-            replicas_without_digest: context.digests.without_digest(),
-            failures: context
+            conditions: self.conditions.list(),
+            differences: self.verifier.differences(),
+            replicas_without_digest: self.replicas.digests.without_digest(),
+            failures: self
+                .replicas
                 .failures
                 .halted()
                 .into_values()
@@ -73,18 +136,23 @@ impl ClusterAgent {
                 .map(Arc::unwrap_or_clone)
                 .collect(),
             events: self.events.list(),
-            connected: context.transport.iter().flat_map(|transport| transport.connected_peers()).collect(),
+            connected: self
+                .peers
+                .transport
+                .iter()
+                .flat_map(|transport| transport.connected_peers())
+                .collect(),
             quorums,
             unhealthy,
         }
     }
 
     /// Returns the status of a replica, with the ids of servers. Operators do not know those of replicas.
-    pub(super) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
+    pub(crate) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
         let (core, mut members) = (&node.core, node.members());
         members.iter_mut().for_each(|member| member.id = server_of(member.id));
         ReplicaStatus {
-            server: self.context.server,
+            server: self.metadata.server,
             role: node.role_of(core.id),
             term: core.hard_state.term.0,
             leader: core.leader.map(server_of),
@@ -97,20 +165,20 @@ impl ClusterAgent {
             members,
             failure: node.failure.as_deref().cloned(),
             // These are read after `applied`, so that none is missing up to there.
-            digests: self.context.digests.of(replica.group),
-            equal_at: self.results.lock().equal_at.get(&replica.group).copied().unwrap_or(0),
+            digests: self.replicas.digests.of(replica.group),
+            equal_at: self.verifier.equal_at(replica.group),
         }
     }
 
     /// Returns how far the replicas of these groups on this server have got.
-    pub(super) fn progress(&self, groups: &[GroupId]) -> Vec<ReplicaProgress> {
-        let mut stalls = self.context.conditions.list();
+    pub(crate) fn progress(&self, groups: &[GroupId]) -> Vec<ReplicaProgress> {
+        let mut stalls = self.conditions.list();
         stalls.retain(|condition| condition.kind == Kind::ReplicaStalled);
         let progress = |group: &GroupId| {
-            let Some(replica) = self.running_replica(*group) else { return ReplicaProgress::default() };
+            let Some(replica) = self.replicas.running(*group) else { return ReplicaProgress::default() };
             let status = replica.node.status();
             let voters = &status.core.membership.voters;
-            let hangs = stalls.iter().any(|stall| stall.group == Some(self.name_of(*group)));
+            let hangs = stalls.iter().any(|stall| stall.group == Some(self.metadata.name_of(*group)));
             let works = voters.contains(replica.id()) && status.failure.is_none() && !hangs;
             // The status may be a tick old, and clients may have got later replies.
             let committed = status.core.hard_state.commit.max(replica.node.last_applied());
@@ -118,7 +186,7 @@ impl ClusterAgent {
                 voters.is_quorum(|node| !status.silent_members.contains(&node))
             } else {
                 // A leader without a majority would have stepped down.
-                status.core.leader.is_some() && self.config.raft.check_quorum
+                status.core.leader.is_some() && self.replicas.config().raft.check_quorum
             };
             ReplicaProgress { applied: status.applied(), committed: works.then_some(committed.0), has_quorum }
         };
@@ -128,7 +196,7 @@ impl ClusterAgent {
     /// Returns at most `max` named groups with greater ids than `after`.
     pub(crate) fn group_statuses(&self, after: GroupId, max: usize) -> Vec<GroupStatus> {
         let status = |(id, placement): (GroupId, &Placement)| {
-            let replica = self.replica(id).map(|replica| replica.node.status());
+            let replica = self.replicas.get(id).map(|replica| replica.node.status());
             GroupStatus {
                 name: placement.name.clone(),
                 id,
@@ -139,15 +207,7 @@ impl ClusterAgent {
                 is_moving: !placement.is_converged,
             }
         };
-        self.context
-            .metadata
-            .read()
-            .groups
-            .named()
-            .filter(|(id, _)| *id > after)
-            .take(max)
-            .map(status)
-            .collect()
+        self.metadata.snapshot().groups.named().filter(|(id, _)| *id > after).take(max).map(status).collect()
     }
 
     /// Returns the voters of all groups, and the servers that are unhealthy in all of them.
@@ -156,7 +216,7 @@ impl ClusterAgent {
         unhealthy.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
         counts.retain(|_, count| *count > UNHEALTHY_GROUPS_MAX);
         let everywhere: BTreeSet<_> =
-            counts.into_keys().chain(unhealthy.is_server_unhealthy.then_some(self.context.server)).collect();
+            counts.into_keys().chain(unhealthy.is_server_unhealthy.then_some(self.metadata.server)).collect();
         let (mut quorums, mut seen) = (Vec::new(), BTreeSet::new());
         let mut add = |group: GroupId, name: &str, voters: &[NodeId], outgoing: &[NodeId]| {
             let [voters, outgoing] =
@@ -175,12 +235,12 @@ impl ClusterAgent {
         };
         let voters = &main.core.membership.voters;
         add(GroupId::MAIN, MAIN_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
-        let voters = self.metadata_replica.node.status().core.membership.voters;
+        let voters = self.metadata.replica.node.status().core.membership.voters;
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
-        for (group, placement) in self.context.metadata.read().groups.named() {
+        for (group, placement) in self.metadata.snapshot().groups.named() {
             // Only a group that is moving has other voters than its placement. A replica without a leader may have missed the change.
             let moving = (!placement.is_converged)
-                .then(|| self.replica(group))
+                .then(|| self.replicas.get(group))
                 .flatten()
                 .map(|it| it.node.status().core);
             match moving.filter(|core| core.leader.is_some()).map(|core| core.membership.voters) {
@@ -191,17 +251,11 @@ impl ClusterAgent {
         (quorums, Vec::from_iter(everywhere))
     }
 
-    /// Asks all servers for their statuses, and waits for `limit` if one hangs.
-    pub(super) fn collect_status(&self, limit: Duration) -> ClusterStatus {
-        // This server always answers.
-        self.admin(limit).status().unwrap_or_default()
-    }
-
     /// Collects the status of the cluster again if it is old, and if the metrics or the dashboard show it.
-    pub(super) fn refresh_status(&self) {
+    pub(crate) fn refresh_status(&self) {
         let is_old = self.observed().is_none_or(|(at, _)| at.elapsed() >= REFRESH_PAUSE);
         if is_old && self.is_observed.load(Ordering::Relaxed) {
-            let status = Arc::new(self.collect_status(REFRESH_TIMEOUT));
+            let status = Arc::new(self.peers.collect_status(REFRESH_TIMEOUT));
             *self.observed.lock() = Some((Instant::now(), status));
         }
     }
@@ -214,19 +268,5 @@ impl ClusterAgent {
     /// Returns the last status of the cluster, and when it was collected. This waits for nobody.
     pub(crate) fn observed(&self) -> Option<(Instant, Arc<ClusterStatus>)> {
         self.observed.lock().clone()
-    }
-
-    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
-    pub(super) fn explain(&self, group: GroupId, reason: RefusalReason, status: &ClusterStatus) -> String {
-        let reason = if reason == RefusalReason::Stopped { RefusalReason::NoLeader } else { reason };
-        let name = Some(self.name_of(group));
-        let mut conditions =
-            status.servers.values().flat_map(|server| server.conditions.iter().map(|it| (server.id, it)));
-        match conditions.find(|(_, it)| {
-            it.kind == Kind::DiskStalled || (it.kind == Kind::ReplicaStalled && it.group == name)
-        }) {
-            Some((server, stall)) if reason.is_retryable() => format!("{server} says: {}", stall.message),
-            _ => reason.to_string(),
-        }
     }
 }

@@ -9,8 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use slog::warn;
 
-use super::{CatchUp, Reconciler, pause, tick};
+use super::{MembershipController, catch_up::CatchUp};
 use crate::{
+    cluster::reconciler::{pause, tick},
     consensus::NodeId,
     env::Instant,
     group::GroupId,
@@ -27,14 +28,14 @@ struct Joiner {
     catch_up: CatchUp,
 }
 
-impl Reconciler {
+impl MembershipController {
     /// Completes the joins of learners, and cancels those of servers that have not answered for `timeout`.
-    pub(super) async fn watch_joins(&self, timeout: Duration) {
+    pub(crate) async fn watch_joins(&self, timeout: Duration) {
         let mut joiners = BTreeMap::new();
         loop {
             let mut joining = Vec::new();
-            if self.cluster.metadata_replica.leads() {
-                joining.extend(self.cluster.context.metadata.read().members.in_state(MemberState::Joining));
+            if self.metadata.replica.leads() {
+                joining.extend(self.metadata.snapshot().members.in_state(MemberState::Joining));
             }
             joiners.retain(|node, _| joining.contains(node));
             for node in joining {
@@ -48,14 +49,18 @@ impl Reconciler {
     }
 
     async fn check_join(&self, node: NodeId, joiner: &mut Joiner, timeout: Duration) {
-        let cluster = &self.cluster;
         // If a command is lost, it is repeated after the next check.
-        let submit =
-            |change| drop(cluster.metadata_replica.submit(MetadataCommand::Members(change).encode()));
-        let Some(member) = cluster.context.metadata.read().members.get(node).cloned() else { return };
-        if cluster.is_running(GroupId::METADATA, node).await {
+        let submit = |change| drop(self.metadata.replica.submit(MetadataCommand::Members(change).encode()));
+        let Some(member) = self.metadata.snapshot().members.get(node).cloned() else { return };
+        if self.peers.is_running(GroupId::METADATA, node).await {
             joiner.last_seen = Instant::now();
-            if member.is_learner && joiner.catch_up.blocker(cluster, node).await.is_none() {
+            if member.is_learner
+                && joiner
+                    .catch_up
+                    .blocker(&self.metadata, &self.peers, self.replicas.config(), node)
+                    .await
+                    .is_none()
+            {
                 submit(MemberChange::MarkConverged { node: node.0, generation: member.generation });
             }
         } else if joiner.last_seen.elapsed() >= timeout {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{
-    OPERATION_TIMEOUT, move_blocker,
+    Operations, move_blocker,
     preflight::{check_healthy, check_removal, check_replacement},
 };
 use crate::{
     admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
-    cluster::{ClusterAgent, reconciler::CatchUp},
+    cluster::{OPERATION_TIMEOUT, membership::CatchUp},
     consensus::NodeId,
     group::{MAIN_NAME, METADATA_NAME},
     health::Kind,
@@ -20,18 +20,19 @@ use crate::{
     task::block_on,
 };
 
-impl ClusterAgent {
+impl Operations {
     /// Describes what a server that is joining or being promoted waits for.
     pub(super) fn describe_join(&self, node: NodeId) -> String {
-        block_on(CatchUp::default().blocker(self, node)).unwrap_or_else(|| {
-            format!("{node} must receive the end of the log, and a majority must commit its new role")
-        })
+        block_on(CatchUp::default().blocker(&self.metadata, &self.peers, self.replicas.config(), node))
+            .unwrap_or_else(|| {
+                format!("{node} must receive the end of the log, and a majority must commit its new role")
+            })
     }
 
     /// Waits until all groups that get a replica on this server have their desired members.
     fn wait_for_replicas_on(&self, server: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.wait_for(blocked_on, || {
-            let ClusterMetadata { members, groups, .. } = &*self.context.metadata.read();
+            let ClusterMetadata { members, groups, .. } = &*self.metadata.snapshot();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
                 return refused(format!(
                     "{server} had joined, but another operation has removed it meanwhile"
@@ -54,20 +55,21 @@ impl ClusterAgent {
                 "{old} cannot replace itself: let another server join, and name that one"
             ));
         }
-        self.commit_one(MetadataCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
+        self.metadata
+            .commit_one(MetadataCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
         let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
-        let voters = self.context.metadata.read().members.voters();
+        let voters = self.metadata.snapshot().members.voters();
         if is_learner && voters.contains(&old.0) {
             // Check this first, because a promotion deletes the server's copies of the groups that do not need it yet.
             self.preflight(blocked_on, |health| {
-                check_replacement(health, old, new, &self.context.metadata.read())
+                check_replacement(health, old, new, &self.metadata.snapshot())
             })?;
             self.promote(new, blocked_on)?;
         }
         // The removal has begun already, unless the new server had joined before. Do not wait for the groups yet. They may
         // need a replica on `old` until it is removed, and it may be down.
         self.remove_server(old, blocked_on)?;
-        if self.context.server == old {
+        if self.metadata.server == old {
             // This server learns nothing more. The groups that it has left have converged.
             return Ok(());
         }
@@ -89,15 +91,15 @@ impl ClusterAgent {
             _ => {}
         }
         let end = self.wait_for(blocked_on, || {
-            let metadata = self.context.metadata.read();
+            let metadata = self.metadata.snapshot();
             let in_metadata = || {
                 format!("{node} is leaving the group of the metadata: check that a majority of the others is running")
             };
-            Ok((!metadata.members.was_removed(node))
-                .then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
+            Ok((!metadata.members.was_removed(node)).then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
         });
         // A server that removes itself learns nothing more from the cluster after its removal, and stops.
-        let has_left = node == self.context.server && matches!(self.stop_reason(), Some(StopReason::Removed));
+        let has_left =
+            node == self.metadata.server && matches!(self.replicas.stop_reason(), Some(StopReason::Removed));
         if has_left { Ok(()) } else { end }
     }
 
@@ -114,7 +116,7 @@ impl ClusterAgent {
                 || members.get(node).is_some_and(|member| member.state == MemberState::Leaving)
         };
         let plan = |health: &VoterHealth<'_>| {
-            let metadata = self.context.metadata.read().clone();
+            let metadata = self.metadata.snapshot();
             let voters = metadata.members.voters();
             // Removing a server that is down never reduces the number of replicas that work.
             let is_needed =
@@ -131,13 +133,13 @@ impl ClusterAgent {
             Ok(command)
         };
         let attempt = || {
-            if is_leaving(&self.context.metadata.read().members) {
+            if is_leaving(&self.metadata.snapshot().members) {
                 return Ok(MetadataReply::Members(MemberReply::Done));
             }
-            self.commit_one(self.preflight(blocked_on, plan)?)
+            self.metadata.commit_one(self.preflight(blocked_on, plan)?)
         };
         let is_outdated = Ok(MetadataReply::Members(MemberReply::VotersChanged));
-        self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
+        self.metadata.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
 
     /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that joins as a
@@ -153,7 +155,8 @@ impl ClusterAgent {
                     _ => check_healthy(health, node, group, &consequence),
                 })
             })?;
-            self.commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
+            self.metadata
+                .commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
         }
         self.wait_for(blocked_on, || match self.member(node)? {
             member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
@@ -182,7 +185,7 @@ impl ClusterAgent {
                     "{node} still votes on the metadata: check that a majority of the others is running"
                 )));
             }
-            let groups = &self.context.metadata.read().groups;
+            let groups = &self.metadata.snapshot().groups;
             let needing = groups.converging().find(|(_, placement)| placement.may_vote_on(node));
             Ok(needing.and_then(|(_, placement)| move_blocker(placement)))
         })
@@ -199,7 +202,7 @@ impl ClusterAgent {
 
     /// Returns a server, unless it is leaving or has left.
     fn member(&self, node: NodeId) -> Result<Member, AdminError> {
-        let member = self.context.metadata.read().members.get(node).cloned();
+        let member = self.metadata.snapshot().members.get(node).cloned();
         let member = member.filter(|member| member.state != MemberState::Leaving);
         member
             .map_or_else(|| refused(format!("{node} was removed from the cluster, or is being removed")), Ok)

@@ -3,35 +3,36 @@
 use std::time::Duration;
 
 use super::{
-    OPERATION_TIMEOUT,
+    Operations,
     balance::{LedGroup, balance},
     move_blocker,
     preflight::check_healthy,
 };
 use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, Unhealthy, VoterHealth, refused},
-    cluster::{ClusterAgent, RESPONSE_TIMEOUT, reconciler::desired_members},
+    cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members, upgrade::check_version},
     consensus::{NodeId, TransferError},
     group::{GroupId, server_of},
     metadata::{GroupChange, GroupReply, Member, MetadataCommand},
     node::{Outcome, RefusalReason},
-    protocol::{PeerRequest, Response},
+    protocol::{PeerRequest, Rejection, Response},
     task::block_on,
 };
 
 /// How long the balancing of leaders waits for groups that have none, and for replicas that are starting.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
-impl ClusterAgent {
+impl Operations {
     /// Removes a group and its state.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
-        if group <= GroupId::MAIN {
+        if !group.is_named() {
             return refused("the main group cannot be removed: to end the cluster, stop its servers");
         }
-        self.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
+        self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
         // The other servers stop their replicas when they apply the change. On this server, the group must not serve any
-        // request after this method has returned.
-        self.reconcile_replica(group).or_else(|error| refused(error.to_string()))
+        // request after this method has returned. If its state hangs, a condition says so.
+        let _hung = self.replicas.reconcile(group);
+        Ok(())
     }
 
     /// Moves a replica to another server, and waits until the group no longer needs the old one.
@@ -42,17 +43,17 @@ impl ClusterAgent {
         new: u64,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
-        if group <= GroupId::MAIN {
+        if !group.is_named() {
             return refused("the main group has a replica on every server: replace the server instead");
         }
-        let placement = || self.context.metadata.read().groups.group(group).cloned();
+        let placement = || self.metadata.snapshot().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
-        block_on(self.check_version(group, &members, NodeId(new))).map_err(AdminError::Refused)?;
-        self.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
+        block_on(check_version(&self.peers, group, &members, NodeId(new))).map_err(AdminError::Refused)?;
+        self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
             Some(_) => refused("another operation has moved the replica elsewhere meanwhile"),
-            None => self.check_reply(GroupReply::NoGroup).map(|()| None),
+            None => self.metadata.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
 
@@ -66,13 +67,13 @@ impl ClusterAgent {
         // A new server is a voter of the main group only when its join has ended.
         let is_joining = || {
             group == GroupId::MAIN
-                && self.context.metadata.read().members.get(server).is_some_and(Member::awaits_vote)
+                && self.metadata.snapshot().members.get(server).is_some_and(Member::awaits_vote)
         };
         if !is_joining() {
             self.desired_replica(group, server)?;
         }
         let (name, consequence) =
-            (self.name_of(group), format!("{server} cannot lead, because it is not healthy"));
+            (self.metadata.name_of(group), format!("{server} cannot lead, because it is not healthy"));
         let attempt = || {
             self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
             self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
@@ -80,31 +81,32 @@ impl ClusterAgent {
             self.transfer_leader(group, server)
         };
         // If that takes long, the server may no longer be healthy.
-        self.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))
+        self.metadata
+            .retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))
     }
 
     /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was healthy a moment ago.
     fn transfer_leader(&self, group: GroupId, server: NodeId) -> Result<(), AdminError> {
         let mut redirect = None;
-        self.retry(RESPONSE_TIMEOUT, |_| {
+        self.metadata.retry(RESPONSE_TIMEOUT, |_| {
             let to = match self.desired_replica(group, server) {
                 Ok(to) => to,
                 Err(error) => return Some(Err(error)),
             };
             // A leader refuses commands at the end of an attempt, so make none that cannot succeed.
-            if !block_on(self.is_running(group, to)) {
+            if !block_on(self.peers.is_running(group, to)) {
                 return None;
             }
             // A replica that does not lead names the leader.
             let request = PeerRequest::TransferLeader { group, to };
-            let first = if self.running_replica(group).is_some() { self.context.server } else { to };
+            let first = if self.replicas.running(group).is_some() { self.metadata.server } else { to };
             let response = match redirect.take() {
                 Some::<String>(leader) => {
-                    block_on(self.pool.to(&leader).call(&request.into(), RESPONSE_TIMEOUT)).ok()
+                    block_on(self.peers.pool.to(&leader).call(&request.into(), RESPONSE_TIMEOUT))
                 }
-                None => block_on(self.call(first, request, RESPONSE_TIMEOUT)),
+                None => block_on(self.peers.send(first, request, RESPONSE_TIMEOUT)),
             };
-            match response? {
+            match response.ok()? {
                 Response::Done => return Some(Ok(())),
                 Response::Failed(reason) => return Some(refused(reason)),
                 Response::Refused { redirect: leader, .. } => redirect = leader,
@@ -116,36 +118,36 @@ impl ClusterAgent {
 
     /// Returns the replica that the group has on this server, or is about to get there.
     fn desired_replica(&self, group: GroupId, server: NodeId) -> Result<NodeId, AdminError> {
-        if self.context.metadata.read().members.learners().any(|learner| learner == server) {
+        if self.metadata.snapshot().members.learners().any(|learner| learner == server) {
             return refused(format!("{server} is a read replica, which cannot lead: promote it first"));
         }
-        let desired = desired_members(&self.context.metadata.read(), group);
+        let desired = desired_members(&self.metadata.snapshot(), group);
         let desired = desired.ok_or(GroupReply::NoGroup).and_then(|desired| {
             let missing = if group == GroupId::MAIN { GroupReply::NoServer } else { GroupReply::NoReplica };
             desired.wanted().find(|node| server_of(*node) == server).ok_or(missing(server.0))
         });
-        desired.or_else(|reply| self.check_reply(reply).and(Err(AdminError::Aborted)))
+        desired.or_else(|reply| self.metadata.check_reply(reply).and(Err(AdminError::Aborted)))
     }
 
     /// Has the replica on this server transfer its leadership to `to`.
-    pub(in crate::cluster) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Response {
-        let Some(replica) = self.replica(group) else { return self.no_replica(group) };
+    pub(crate) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Result<(), Rejection> {
+        let replica = self.replicas.get(group).ok_or_else(|| self.metadata.no_replica(group))?;
         let is_leader = RefusalReason::Transfer(TransferError::AlreadyLeader);
         let leader = match replica.node.transfer_leader(to).await {
             Outcome::Refused(refusal) if refusal.reason != is_leader => refusal.leader,
-            Outcome::Applied(()) | Outcome::Refused(_) => return Response::Done,
+            Outcome::Applied(()) | Outcome::Refused(_) => return Ok(()),
             Outcome::Unknown(_) => None,
         };
         // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
-        let redirect = leader.and_then(|leader| self.context.metadata.address_of(leader));
-        Response::Refused { reason: RefusalReason::RefusedByLeader, redirect }
+        let redirect = leader.and_then(|leader| self.metadata.address_of(leader));
+        Err(Rejection::Refused { reason: RefusalReason::RefusedByLeader, redirect })
     }
 
     /// Transfers leadership until all healthy servers lead about the same number of named groups.
     pub(super) fn balance_leaders(&self) -> Result<(), AdminError> {
         let mut groups = Vec::new();
         // Neither a group that is electing its leader nor a server that has just started must be left out.
-        let _is_complete = self.retry(ELECTION_WAIT, |_| {
+        let _is_complete = self.metadata.retry(ELECTION_WAIT, |_| {
             let is_complete;
             (groups, is_complete) = self.groups_to_balance();
             is_complete.then_some(Ok(()))
@@ -161,11 +163,10 @@ impl ClusterAgent {
 
     /// Returns the named groups that have a leader, with their healthy voters. Also returns false if more may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
-        let status = self.collect_status(RESPONSE_TIMEOUT);
+        let status = self.peers.collect_status(RESPONSE_TIMEOUT);
         let (voters, mut led, mut is_complete) = (VoterHealth::new(&status.servers), Vec::new(), true);
-        for GroupStatus { id, name, mut servers, leader, .. } in
-            self.admin(RESPONSE_TIMEOUT).groups_in(&status).unwrap_or_default()
-        {
+        let groups = self.peers.admin(RESPONSE_TIMEOUT).and_then(|admin| admin.groups_in(&status).ok());
+        for GroupStatus { id, name, mut servers, leader, .. } in groups.unwrap_or_default() {
             servers.retain(|server| {
                 let problem = voters.problem(*server, &name);
                 is_complete &= problem.is_none_or(|it| it == Unhealthy::NoAnswer || it.is_fault());

@@ -8,18 +8,18 @@ use std::{
 };
 
 use super::{
-    CatchUp,
+    MembershipController,
+    catch_up::CatchUp,
     plan::{DesiredMembers, Observed, Step},
 };
 use crate::{
-    admin::ReplicaStatus,
-    cluster::{ClusterAgent, PROBE_TIMEOUT, RESPONSE_TIMEOUT},
+    admin::rpc,
+    cluster::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, upgrade::check_version},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::{GroupId, server_of},
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
     node::Outcome,
-    protocol::AdminRequest,
-    replica::Replica,
+    replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
     util::backoff::Backoff,
 };
@@ -86,8 +86,10 @@ pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Me
 }
 
 /// Changes the membership of the group that `replica` leads.
-pub(super) struct MembershipTask {
-    cluster: Arc<ClusterAgent>,
+pub(super) struct MembershipTask<'a> {
+    metadata: &'a MetadataStore,
+    peers: &'a Peers,
+    config: &'a GroupConfig,
     replica: Arc<Replica>,
     /// The entry that each learner must receive and apply before it is promoted.
     targets: BTreeMap<NodeId, LogIndex>,
@@ -95,9 +97,19 @@ pub(super) struct MembershipTask {
     catch_ups: BTreeMap<NodeId, CatchUp>,
 }
 
-impl MembershipTask {
-    pub(super) fn new(cluster: Arc<ClusterAgent>, replica: Arc<Replica>) -> Self {
-        Self { cluster, replica, targets: BTreeMap::new(), catch_ups: BTreeMap::new() }
+impl<'a> MembershipTask<'a> {
+    pub(super) fn new(
+        MembershipController { metadata, replicas, peers, .. }: &'a MembershipController,
+        replica: Arc<Replica>,
+    ) -> Self {
+        Self {
+            metadata,
+            peers,
+            config: replicas.config(),
+            replica,
+            targets: BTreeMap::new(),
+            catch_ups: BTreeMap::new(),
+        }
     }
 
     /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on now.
@@ -133,11 +145,11 @@ impl MembershipTask {
         if !self.replica.leads() {
             return Ok(None);
         }
-        if !self.cluster.sync_metadata().await {
+        if !self.metadata.sync().await {
             return Err("the metadata have no leader".to_owned());
         }
         let found = {
-            let metadata = self.cluster.context.metadata.read();
+            let metadata = self.metadata.snapshot();
             desired_members(&metadata, group)
                 .map(|desired| (desired, done_changes(&metadata, group, &before.membership)))
         };
@@ -217,12 +229,12 @@ impl MembershipTask {
         catch_up: &mut CatchUp,
     ) -> Result<(NodeId, bool), String> {
         let group = self.replica.group;
-        if !self.cluster.is_running(group, node).await {
+        if !self.peers.is_running(group, node).await {
             return Err(format!("{} does not answer, or does not run the group", server_of(node)));
         }
         // The placement table has chosen the server without knowing its program.
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
-            self.cluster.check_version(group, &[self.replica.id()], server_of(node)).await?;
+            check_version(self.peers, group, &[self.replica.id()], server_of(node)).await?;
         }
         Ok((node, has_log && self.has_applied(node, catch_up).await))
     }
@@ -231,10 +243,10 @@ impl MembershipTask {
     async fn has_applied(&self, node: NodeId, catch_up: &mut CatchUp) -> bool {
         let group = self.replica.group;
         if group == GroupId::METADATA {
-            return catch_up.blocker(&self.cluster, node).await.is_none();
+            return catch_up.blocker(self.metadata, self.peers, self.config, node).await.is_none();
         }
-        let status = self.cluster.ask(node, AdminRequest::ReplicaStatus(group), PROBE_TIMEOUT).await;
-        let applied = status.map(|status: ReplicaStatus| LogIndex(status.applied));
+        let status = self.peers.call(node, rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
+        let applied = status.ok().map(|status| LogIndex(status.applied));
         self.replica.failed_at().is_some() || applied.as_ref() >= self.targets.get(&node)
     }
 
@@ -242,7 +254,7 @@ impl MembershipTask {
     async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), String> {
         debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
         debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a voter is first a learner");
-        result_of(Some(self.replica.node.replace_membership(from, voters, learners).await))
+        result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
     }
 
     /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the membership.
@@ -250,14 +262,14 @@ impl MembershipTask {
         let voters = membership.voters.incoming.nodes();
         let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);
         result_of(timeout(RESPONSE_TIMEOUT, settled).await)?;
-        result_of(timeout(RESPONSE_TIMEOUT, self.cluster.propose(commands)).await)
+        result_of(timeout(RESPONSE_TIMEOUT, self.metadata.propose(commands)).await)?.map(drop)
     }
 }
 
 /// Describes why a request has failed. `None` stands for a timeout.
-fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<(), String> {
+fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<T, String> {
     match outcome.ok_or("a majority of the replicas does not answer")? {
-        Outcome::Applied(_) => Ok(()),
+        Outcome::Applied(result) => Ok(result),
         Outcome::Refused(refusal) => Err(refusal.to_string()),
         Outcome::Unknown(reason) => Err(reason.to_string()),
     }

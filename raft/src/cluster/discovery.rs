@@ -7,14 +7,19 @@
 //!
 //! Only servers of the same cluster answer, and each is believed only about its own address.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{Reconciler, pause, tick};
+use super::{
+    MetadataStore, PROBE_TIMEOUT, Peers,
+    reconciler::{pause, tick},
+};
 use crate::{
-    client::{ConnectionPool, value_in},
-    cluster::PROBE_TIMEOUT,
-    protocol::{AnnounceReply, PeerRequest, Response},
-    replica::ServerContext,
+    NodeId,
+    admin::{rpc, rpc::Rpc as _},
+    client::ConnectionPool,
+    env,
+    protocol::{AnnounceReply, Rejection, Response},
+    replica::MetadataCache,
     task::any,
     util::backoff::Backoff,
 };
@@ -22,20 +27,28 @@ use crate::{
 /// The shortest and the longest pause between two rounds. The pause grows while the rounds find nothing new.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
-impl Reconciler {
-    /// Searches for the other servers whenever one of them is missing. Returns if one says that this server was removed. `seeds`
-    /// are the addresses that the program has given.
-    pub(super) async fn find_servers(&self, seeds: &[String]) {
-        let (cluster, mut hints) = (&self.cluster, BTreeSet::new());
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, cluster.context.seed);
+/// Searches for the other servers whenever one of them is missing.
+pub(crate) struct Discovery {
+    metadata: Arc<MetadataStore>,
+    peers: Arc<Peers>,
+}
+
+impl Discovery {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>) -> Self {
+        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers) }
+    }
+
+    /// Returns if a server says that this one, at `address`, was removed. The program has given the `seeds`.
+    pub(crate) async fn run(&self, address: &str, seeds: &[String]) {
+        let mut hints = BTreeSet::new();
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
         loop {
             while self.has_found_all() {
                 pauses.reset();
                 tick().await;
             }
             let addresses = seeds.iter().chain(&hints).cloned().collect();
-            let Some(found) = discover(&cluster.pool, &cluster.context, &self.address, addresses).await
-            else {
+            let Some(found) = discover(&self.peers.pool, &self.metadata, address, addresses).await else {
                 return;
             };
             if !found.is_subset(&hints) {
@@ -48,12 +61,11 @@ impl Reconciler {
 
     /// Returns whether this server has a leader, and is connected to all others at the addresses in the table.
     fn has_found_all(&self) -> bool {
-        let context = &self.cluster.context;
-        let Some(transport) = &context.transport else { return true };
-        let (listed, connected) = (context.metadata.listed_addresses(), transport.connected_peers());
-        self.has_leader()
-            && listed == context.metadata.addresses()
-            && listed.keys().all(|node| *node == context.server || connected.contains(node))
+        let Some(transport) = &self.peers.transport else { return true };
+        let (listed, connected) = (self.metadata.listed_addresses(), transport.connected_peers());
+        self.metadata.has_leader()
+            && listed == self.metadata.addresses()
+            && listed.keys().all(|node| *node == self.metadata.server || connected.contains(node))
     }
 }
 
@@ -61,27 +73,41 @@ impl Reconciler {
 /// addresses that they use, or `None` if this server was removed.
 pub(crate) async fn discover(
     pool: &ConnectionPool,
-    context: &ServerContext,
+    metadata: &MetadataCache,
     own: &str,
     mut addresses: BTreeSet<String>,
 ) -> Option<BTreeSet<String>> {
-    addresses.extend(context.metadata.latest_addresses().into_values());
-    addresses.extend(context.metadata.listed_addresses().into_values());
+    addresses.extend(metadata.latest_addresses().into_values());
+    addresses.extend(metadata.listed_addresses().into_values());
     addresses.retain(|address| !address.is_empty() && address != own);
-    let (request, mut hints) =
-        (&PeerRequest::Announce { server: context.server, address: own.to_owned() }.into(), BTreeSet::new());
+    let request = &rpc::Announce(metadata.server, own.to_owned()).into();
+    let mut hints = BTreeSet::new();
     let ask =
         |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
     let was_removed = any(addresses.into_iter().map(ask), |(response, address)| {
         let was_removed = matches!(response, Ok(Response::Removed));
-        if let Ok((server, addresses)) = response.and_then(value_in::<AnnounceReply>)
-            && server != context.server
+        if let Ok((server, addresses)) = response.and_then(rpc::Announce::decode)
+            && server != metadata.server
         {
             // The server may advertise another address than the one that was asked, which may be a load balancer's.
-            context.metadata.on_announce(server, addresses.get(&server).unwrap_or(&address));
+            metadata.on_announce(server, addresses.get(&server).unwrap_or(&address));
             hints.extend(addresses.into_values());
         }
         was_removed
     });
     (!was_removed.await).then_some(hints)
+}
+
+/// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
+/// so it learns that here.
+pub(crate) fn serve_announce(
+    metadata: &MetadataCache,
+    server: NodeId,
+    address: &str,
+) -> Result<AnnounceReply, Rejection> {
+    if metadata.snapshot().members.was_removed(server) {
+        return Err(Rejection::Removed);
+    }
+    metadata.on_announce(server, address);
+    Ok((metadata.server, metadata.latest_addresses()))
 }

@@ -7,14 +7,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    admin::{Unhealthy, VoterHealth},
-    cluster::{ClusterAgent, PROBE_TIMEOUT},
+    admin::{Unhealthy, VoterHealth, rpc},
+    cluster::{PROBE_TIMEOUT, Peers},
     consensus::NodeId,
     env::Instant,
     group::GroupId,
     metadata::{ClusterMetadata, Member},
-    protocol::{AdminRequest, PeerRequest, ReplicaProgress},
-    task::join_all,
+    protocol::ReplicaProgress,
+    replica::{GroupConfig, MetadataCache},
 };
 
 /// A round that takes less than this is the last one.
@@ -42,19 +42,20 @@ impl CatchUp {
     /// Asks all servers how far they have got. Returns why `server` has not caught up yet.
     pub(in crate::cluster) async fn blocker(
         &mut self,
-        cluster: &ClusterAgent,
+        metadata: &MetadataCache,
+        peers: &Peers,
+        config: &GroupConfig,
         server: NodeId,
     ) -> Option<String> {
-        let groups = awaited_groups(&cluster.context.metadata.read(), server);
-        let members: Vec<_> = cluster.context.metadata.read().members.iter().map(|(id, _)| id).collect();
-        let ask = |id| {
-            cluster.ask::<Vec<ReplicaProgress>>(id, PeerRequest::Progress(groups.clone()), PROBE_TIMEOUT)
-        };
+        let snapshot = metadata.snapshot();
+        let groups = awaited_groups(&snapshot, server);
+        let request = rpc::GetProgress(groups.clone());
         let round_start = *self.round_start.get_or_insert_with(Instant::now);
-        let answers = join_all(members.into_iter().map(ask)).await;
+        let answers =
+            peers.call_all(snapshot.members.iter().map(|(id, _)| id), request.clone(), PROBE_TIMEOUT).await;
         // These come last, because a server that is down may have delayed the other answers.
-        let status = cluster.ask(server, AdminRequest::ServerStatus, PROBE_TIMEOUT).await;
-        let (Some(status), Some(own)) = (status, ask(server).await) else {
+        let status = peers.call(server, rpc::GetServerStatus, PROBE_TIMEOUT).await;
+        let (Ok(status), Ok(own)) = (status, peers.call(server, request, PROBE_TIMEOUT).await) else {
             self.unavailable_since.clear();
             return Some(format!(
                 "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
@@ -62,22 +63,22 @@ impl CatchUp {
         };
         let statuses = BTreeMap::from([(server, status)]);
         let health = VoterHealth::new(&statuses);
-        let election_timeout = cluster.config.node.tick.saturating_mul(cluster.config.raft.election_ticks);
+        let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
 
         let mut behind = None;
         let mut unavailable = None;
         for (position, (group, ReplicaProgress { applied, .. })) in groups.into_iter().zip(own).enumerate() {
-            let replicas = answers.iter().flatten().filter_map(|answer| answer.get(position));
+            let replicas = answers.values().filter_map(|answer| answer.get(position));
             let Some(committed) = commit_index(replicas) else {
                 let since = self.unavailable_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() / UNAVAILABLE_TIMEOUTS < election_timeout {
-                    unavailable = Some(format!("{server} waits a moment for {}", cluster.describe(group)));
+                    unavailable = Some(format!("{server} waits a moment for {}", metadata.describe(group)));
                 }
                 continue;
             };
             self.unavailable_since.remove(&group);
             let target = *self.targets.entry(group).or_insert(committed);
-            match health.problem(server, &cluster.name_of(group)) {
+            match health.problem(server, &metadata.name_of(group)) {
                 Some(problem) if problem.is_fault() => {
                     // The targets will be out of date when the fault has ended.
                     *self = Self::default();
@@ -86,7 +87,7 @@ impl CatchUp {
                 _ if applied >= target || behind.is_some() => {}
                 Some(problem @ Unhealthy::Condition(_)) => behind = Some(format!("{server} {problem}")),
                 _ => {
-                    let group = cluster.describe(group);
+                    let group = metadata.describe(group);
                     behind = Some(format!("{server} has applied {applied} of {target} entries of {group}"));
                 }
             }

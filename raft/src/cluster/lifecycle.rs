@@ -1,0 +1,76 @@
+//! Keeps the file `identity` up to date, and stops a server that was removed or cannot go on.
+
+use std::sync::Arc;
+
+use super::{MetadataStore, reconciler::tick};
+use crate::{
+    data_dir::{DataDir, Stage},
+    health::{Conditions, Kind},
+    metadata::MemberInfo,
+    node::StopReason,
+    replica::Replicas,
+    task::until,
+};
+
+/// Owns the directory of a running server.
+pub(crate) struct Lifecycle {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    conditions: Conditions,
+    directory: DataDir,
+}
+
+impl Lifecycle {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        conditions: &Conditions,
+        directory: DataDir,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            conditions: conditions.clone(),
+            directory,
+        }
+    }
+
+    /// Runs until the metadata say that this server was removed, or `removed` ends. Then stops the server.
+    pub(crate) async fn run(&mut self, removed: impl Future<Output = ()>) {
+        until(removed, self.update_directory()).await;
+        self.store_stage(Stage::Removed);
+        self.replicas.fail(&StopReason::Removed);
+    }
+
+    /// Stores the addresses of the others whenever they change, and stops the server if one of its two groups has stopped. Returns
+    /// when the metadata say that it was removed.
+    async fn update_directory(&mut self) {
+        let mut has_failed = false;
+        while !self.metadata.snapshot().members.was_removed(self.metadata.server) {
+            if let Some(reason) = self.replicas.stop_reason()
+                && !has_failed
+                && !self.replicas.is_stopping()
+            {
+                has_failed = true;
+                self.replicas.fail(&reason);
+            }
+            if let Stage::Member { info, log } = self.directory.identity().stage.clone() {
+                let info = MemberInfo { addresses: self.metadata.latest_addresses(), ..info };
+                self.store_stage(Stage::Member { info, log });
+            }
+            tick().await;
+        }
+    }
+
+    fn store_stage(&mut self, stage: Stage) {
+        let error = (self.directory.identity().stage != stage)
+            .then(|| self.directory.set_stage(stage).err())
+            .flatten();
+        let message = |error| {
+            format!(
+                "this server cannot store a change of the cluster in its directory, and will try again: {error}"
+            )
+        };
+        self.conditions.set(Kind::DirectoryUnwritable, error.map(message));
+    }
+}

@@ -1,0 +1,99 @@
+//! Makes the Raft memberships of the groups that this server leads match the metadata.
+
+mod catch_up;
+mod joins;
+mod plan;
+mod task;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use self::task::{MembershipTask, is_metadata_converging};
+pub(super) use self::{catch_up::CatchUp, task::desired_members};
+use super::{MetadataStore, Peers, reconciler::tick_with};
+use crate::{
+    env::Instant,
+    group::GroupId,
+    health::{Conditions, Kind, raise},
+    replica::Replicas,
+    util::backoff::Backoff,
+};
+
+/// The maximum number of named groups whose members are changed at the same time. Each change may have to send the whole
+/// state of a group.
+const CHANGES_MAX: usize = 16;
+
+/// The shortest and the longest pause before a change of members that has failed is repeated.
+const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+/// Changes the members of groups, and ends the joins of servers.
+pub(crate) struct MembershipController {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+    conditions: Conditions,
+}
+
+impl MembershipController {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        conditions: &Conditions,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            conditions: conditions.clone(),
+        }
+    }
+
+    /// Changes the members of the groups that this server leads, and that do not have the desired ones.
+    pub(crate) async fn run(&self) {
+        let mut changes = BTreeMap::new();
+        // When to repeat the changes that have failed.
+        let mut retries = BTreeMap::<GroupId, (Instant, Backoff)>::new();
+        loop {
+            let mut converging = self.converging_groups();
+            retries.retain(|group, _| converging.binary_search(group).is_ok());
+            if retries.is_empty() {
+                self.conditions.clear(Kind::MembershipDelayed);
+            }
+            // Groups that fail again and again must not take the places of the others.
+            converging.sort_by_key(|group| (group.is_named(), retries.get(group).map(|(due, _)| *due)));
+            for group in converging {
+                if group.is_named() && changes.len() >= CHANGES_MAX {
+                    break;
+                }
+                let is_due = !changes.contains_key(&group)
+                    && retries.get(&group).is_none_or(|(due, _)| *due <= Instant::now());
+                if let Some(replica) = self.replicas.get(group).filter(|replica| is_due && replica.leads()) {
+                    changes.insert(group, Box::pin(MembershipTask::new(self, replica).run()));
+                }
+            }
+            for (group, end) in tick_with(&mut changes).await {
+                let Err(reason) = end else {
+                    retries.remove(&group);
+                    continue;
+                };
+                let new = || (Instant::now(), Backoff::new(CHANGE_PAUSE.0, CHANGE_PAUSE.1, group.0.into()));
+                let (due, pauses) = retries.entry(group).or_insert_with(new);
+                *due = Instant::now() + pauses.next();
+                let group = self.metadata.describe(group);
+                raise!(
+                    self.conditions,
+                    Kind::MembershipDelayed,
+                    "cannot change the members of {group} now, and will try again: {reason}"
+                );
+            }
+        }
+    }
+
+    /// Returns the groups that do not have their desired members, in the order of their ids.
+    fn converging_groups(&self) -> Vec<GroupId> {
+        let membership = self.metadata.replica.node.status().core.membership;
+        let metadata = self.metadata.snapshot();
+        let own = is_metadata_converging(&metadata, &membership).then_some(GroupId::METADATA);
+        own.into_iter().chain(metadata.groups.converging().map(|(group, _)| group)).collect()
+    }
+}

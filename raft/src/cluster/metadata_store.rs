@@ -1,0 +1,238 @@
+//! Reads and changes the cluster's metadata, through their replica on this server.
+
+use std::{ops::Deref, sync::Arc, time::Duration};
+
+use super::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT, retry};
+use crate::{
+    admin::{AdminError, BlockedOn, refused},
+    consensus::NodeId,
+    env::Instant,
+    group::GroupId,
+    metadata::{GroupReply, MetadataCommand, MetadataReply},
+    node::{Outcome, RefusalReason},
+    protocol::{Rejection, Reply},
+    replica::{MetadataCache, Replica},
+    sessions::SessionResponse,
+    task::{block_on, timeout},
+    util::codec,
+};
+
+/// How long a lookup waits until the leader has confirmed that the metadata are current.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The service for the metadata. It dereferences to their cache, which has the methods that need no leader.
+pub(crate) struct MetadataStore {
+    cache: Arc<MetadataCache>,
+    /// It is never restarted, and the server stops with it.
+    pub(crate) replica: Arc<Replica>,
+}
+
+impl MetadataStore {
+    pub(crate) const fn new(cache: Arc<MetadataCache>, replica: Arc<Replica>) -> Self {
+        Self { cache, replica }
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.replica.node.status().core.leader.is_some()
+    }
+
+    /// Waits until this server has applied all metadata that were committed before this call. Returns false
+    /// if no leader has confirmed it in time.
+    pub(crate) async fn sync(&self) -> bool {
+        let has_synced = matches!(
+            timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await,
+            Some(Outcome::Applied(()))
+        );
+        if has_synced {
+            self.mark_synced();
+        }
+        has_synced
+    }
+
+    /// Like [`sync`](Self::sync), but blocks, and repeats it until it succeeds or `limit` is over.
+    pub(crate) fn sync_within(&self, limit: Duration) -> Result<(), AdminError> {
+        self.retry(limit, |rest| block_on(timeout(rest, self.sync()))?.then_some(Ok(())))
+    }
+
+    /// Proposes commands to the metadata, which are applied in this order. Returns their replies.
+    pub(super) async fn propose(
+        &self,
+        commands: &[MetadataCommand],
+    ) -> Outcome<Result<Vec<MetadataReply>, String>> {
+        let ticket = self.replica.node.propose_all(commands.iter().map(MetadataCommand::encode));
+        ticket.await.map(decode_replies)
+    }
+
+    /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known. This is safe
+    /// for all commands that change the tables. Fails if the placement table refuses one of them.
+    pub(crate) fn commit(
+        &self,
+        commands: &[MetadataCommand],
+        limit: Duration,
+    ) -> Result<Vec<MetadataReply>, AdminError> {
+        let replies = self.retry(limit, |rest| {
+            block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
+        })?;
+        let replies = replies.map_err(AdminError::Refused)?;
+        for reply in &replies {
+            if let MetadataReply::Groups(reply) = reply {
+                self.check_reply(*reply)?;
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Commits one command, and returns its reply.
+    pub(super) fn commit_one(&self, command: MetadataCommand) -> Result<MetadataReply, AdminError> {
+        self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(AdminError::Aborted)
+    }
+
+    /// Repeats `attempt` until it returns a result, the server stops, or `limit` is over.
+    pub(super) fn retry<T>(
+        &self,
+        limit: Duration,
+        attempt: impl FnMut(Duration) -> Option<Result<T, AdminError>>,
+    ) -> Result<T, AdminError> {
+        retry(&self.replica, limit, attempt)
+    }
+
+    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only after the grace period.
+    pub(super) fn retry_with_grace<T>(
+        &self,
+        blocked_on: &BlockedOn,
+        attempt: impl Fn() -> Result<Option<T>, AdminError>,
+    ) -> Result<T, AdminError> {
+        let begin = Instant::now();
+        self.retry(OPERATION_TIMEOUT, |_| {
+            let is_last = begin.elapsed() >= GRACE_PERIOD;
+            match attempt() {
+                Err(AdminError::InProgress(reason)) if is_last => return Some(refused(reason)),
+                Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
+                end => return end.transpose(),
+            }
+            None
+        })
+    }
+
+    /// Turns a refusal of the placement table into an error for an operator.
+    pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
+        let name = |server| {
+            let address = self.address_of(NodeId(server));
+            format!("n{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
+        };
+        Err(AdminError::Refused(match reply {
+            GroupReply::Done | GroupReply::Is(_) => return Ok(()),
+            GroupReply::Full => "the cluster has used all ids for groups: create another cluster".to_owned(),
+            GroupReply::NoGroup => "the group was removed".to_owned(),
+            GroupReply::NoServer(server) => {
+                format!(
+                    "{} is not a member of the cluster, or is a read replica, or is still joining, or is being removed: choose \
+                     another server",
+                    name(server)
+                )
+            }
+            GroupReply::NoReplica(server) => {
+                format!("the group has no replica on {} that votes", name(server))
+            }
+            GroupReply::HasReplica(server) => {
+                format!("the group has a replica on {} already: choose another server", name(server))
+            }
+        }))
+    }
+
+    /// Returns the id of the group with this name, as far as this server knows.
+    pub(crate) fn group_named(&self, name: &str) -> Option<GroupId> {
+        self.snapshot().groups.find(name)
+    }
+
+    /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is found too, so
+    /// that its removal can be repeated.
+    pub(crate) fn server_named(&self, server: &str) -> Result<NodeId, AdminError> {
+        // The table may still list another server at the address, which has moved.
+        let addresses = self.addresses();
+        let by_address = addresses
+            .iter()
+            .find(|(_, address)| !server.is_empty() && *address == server)
+            .map(|(node, _)| *node);
+        let members = &self.snapshot().members;
+        let by_id =
+            parse_id(server).filter(|node| members.get(*node).is_some() || members.was_removed(*node));
+        if let Some(node) = by_address.or(by_id) {
+            return Ok(node);
+        }
+        let known: Vec<_> = addresses.iter().map(|(node, address)| format!("{node} at {address}")).collect();
+        refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
+    }
+
+    /// Fails if this server cannot begin an operation. The caller must not wait here, because another server may
+    /// know a leader.
+    pub(crate) fn require_leader(&self) -> Result<(), RefusalReason> {
+        if self.replica.node.stop_reason().is_some() {
+            return Err(RefusalReason::Stopped);
+        }
+        if self.has_leader() { Ok(()) } else { Err(RefusalReason::NoLeader) }
+    }
+
+    /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if they
+    /// have no leader, so that the other groups stay available then.
+    pub(crate) async fn find_group(
+        &self,
+        name: &str,
+        must_exist: bool,
+    ) -> Result<Option<GroupId>, Rejection> {
+        let has_synced = timeout(LOOKUP_TIMEOUT, self.sync()).await == Some(true);
+        if must_exist && !has_synced {
+            self.require_leader()?;
+            return Err(RefusalReason::NoLeader.into());
+        }
+        match self.group_named(name) {
+            Some(_) if !self.has_synced() => Err(RefusalReason::NoLeader.into()),
+            None if must_exist => Err(Rejection::Failed(format!("there is no group {name}"))),
+            found => Ok(found),
+        }
+    }
+
+    pub(crate) async fn find_server(&self, server: &str) -> Result<NodeId, Rejection> {
+        self.require_leader()?;
+        if timeout(LOOKUP_TIMEOUT, self.sync()).await != Some(true) {
+            return Err(RefusalReason::NoLeader.into());
+        }
+        self.server_named(server).map_err(|error| Rejection::Failed(error.to_string()))
+    }
+}
+
+impl Deref for MetadataStore {
+    type Target = MetadataCache;
+
+    fn deref(&self) -> &MetadataCache {
+        &self.cache
+    }
+}
+
+fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>, String> {
+    let decode = |response| match response {
+        SessionResponse::Applied(Reply::User(reply)) => codec::decode(&reply).ok(),
+        _ => None,
+    };
+    let replies: Option<_> = responses.into_iter().map(decode).collect();
+    Ok(replies.ok_or("a reply of the metadata cannot be decoded: check the status before you try again")?)
+}
+
+/// Parses the id of a server, such as `n3`. No address looks like that, because it has no port.
+fn parse_id(server: &str) -> Option<NodeId> {
+    server.strip_prefix('n')?.parse().ok().map(NodeId)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_that_cannot_be_decoded_is_an_error() {
+        let done = || SessionResponse::Applied(Reply::User(codec::encode(&MetadataReply::Done)));
+        assert_eq!(decode_replies(vec![done()]), Ok(vec![MetadataReply::Done]));
+        for reply in [Reply::User(vec![0xff].into()), Reply::NotEncoded("too large".to_owned())] {
+            assert!(decode_replies(vec![done(), SessionResponse::Applied(reply)]).is_err());
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Sends requests to the servers of the cluster, including this one.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
+
+use super::PROBE_TIMEOUT;
+use crate::{
+    NodeId,
+    admin::{Admin, ClusterStatus, LocalServer, rpc::Rpc},
+    client::{ClusterPin, Connection, ConnectionPool, RpcError},
+    group::{GroupId, server_of},
+    protocol::{GroupRequest, Request, Response},
+    replica::MetadataCache,
+    task::{join_all, timeout},
+    transport::tcp::{TcpOptions, TcpTransport},
+};
+
+/// The service for the connections to other servers.
+pub(crate) struct Peers {
+    pub(crate) pool: Arc<ConnectionPool>,
+    /// `None` for a server that is alone and does not listen for others.
+    pub(crate) transport: Option<TcpTransport>,
+    metadata: Arc<MetadataCache>,
+    /// Answers the requests to this server, which may have no address. This is the only reference upwards.
+    local: OnceLock<Weak<dyn LocalServer>>,
+}
+
+impl Peers {
+    /// The connections always take their addresses from the latest metadata.
+    pub(crate) fn new(
+        metadata: &Arc<MetadataCache>,
+        transport: Option<TcpTransport>,
+        options: TcpOptions,
+    ) -> Self {
+        let cache = Arc::clone(metadata);
+        let others = move || {
+            let mut addresses = cache.latest_addresses();
+            addresses.remove(&cache.server);
+            addresses.into_values().collect()
+        };
+        let pin = ClusterPin::of_server(Some(metadata.initial_members.cluster()));
+        let pool = ConnectionPool::new(options, pin, others);
+        Self { pool, transport, metadata: Arc::clone(metadata), local: OnceLock::new() }
+    }
+
+    pub(crate) fn set_local(&self, local: Weak<dyn LocalServer>) {
+        self.local.get_or_init(|| local);
+    }
+
+    /// Closes all connections. The transport and its service refer to each other, so a drop is not enough.
+    pub(crate) fn close(&self) {
+        if let Some(transport) = &self.transport {
+            transport.stop();
+        }
+        self.pool.close();
+    }
+
+    /// Sends a request to the server on which `node` runs, and waits at most for `limit`.
+    pub(super) async fn send(
+        &self,
+        node: NodeId,
+        request: impl Into<Request>,
+        limit: Duration,
+    ) -> Result<Response, RpcError> {
+        match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server_of(node)) {
+            Some(local) => timeout(limit, local.serve(request.into())).await.ok_or(RpcError::NoResponse),
+            None => self.connection_to(node).call(&request.into(), limit).await,
+        }
+    }
+
+    /// Like [`send`](Self::send), for a request that returns a value.
+    pub(super) async fn call<R: Rpc>(
+        &self,
+        node: NodeId,
+        request: R,
+        limit: Duration,
+    ) -> Result<R::Reply, RpcError> {
+        R::decode(self.send(node, request, limit).await?)
+    }
+
+    /// Calls the servers of these nodes at the same time. Returns the replies of those that give one.
+    pub(super) async fn call_all<R: Rpc>(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        request: R,
+        limit: Duration,
+    ) -> BTreeMap<NodeId, R::Reply> {
+        let call = async |node| Some((node, self.call(node, request.clone(), limit).await.ok()?));
+        join_all(nodes.map(&call)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the connection to the server on which `node` runs. It fails if no address is known.
+    pub(super) fn connection_to(&self, node: NodeId) -> Arc<Connection> {
+        self.pool.to_node(server_of(node), &self.metadata.address_of(node).unwrap_or_default())
+    }
+
+    /// Returns whether the server of `node` responds, and runs a replica of the group.
+    pub(super) async fn is_running(&self, group: GroupId, node: NodeId) -> bool {
+        let response = self.send(node, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
+        matches!(response, Ok(Response::Topology(topology)) if topology.has_replica)
+    }
+
+    /// Returns those of these servers that are running.
+    pub(super) async fn running_servers(
+        &self,
+        servers: impl IntoIterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let probe =
+            |server| async move { self.is_running(GroupId::METADATA, server).await.then_some(server) };
+        join_all(servers.into_iter().map(probe)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns an admin for the surveys that operators make too, unless the server was dropped.
+    pub(super) fn admin(&self, limit: Duration) -> Option<Admin> {
+        Some(Admin::local(self.local.get()?.upgrade()?, &self.pool, limit))
+    }
+
+    /// Asks all servers for their statuses, and waits for `limit` if one hangs.
+    pub(super) fn collect_status(&self, limit: Duration) -> ClusterStatus {
+        // This server always answers.
+        self.admin(limit).and_then(|admin| admin.status().ok()).unwrap_or_default()
+    }
+}

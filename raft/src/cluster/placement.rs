@@ -1,0 +1,119 @@
+//! Starts and deletes the replicas on this server when the placement table changes. Idle groups cost nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{MetadataStore, Verifier, reconciler::tick};
+use crate::{
+    env::Instant,
+    error::ServerError,
+    group::GroupId,
+    health::{Conditions, Kind, raise},
+    node::{Outcome, StopReason, Ticket},
+    replica::Replicas,
+};
+
+/// The time after which a replica is tried again that could not be started or deleted.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Makes the replicas on this server match the placement table.
+pub(crate) struct PlacementController {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    verifier: Arc<Verifier>,
+    conditions: Conditions,
+}
+
+impl PlacementController {
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        verifier: &Arc<Verifier>,
+        conditions: &Conditions,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            verifier: Arc::clone(verifier),
+            conditions: conditions.clone(),
+        }
+    }
+
+    pub(crate) async fn run(&self) {
+        // An outdated table may lack a replica that was moved to this server.
+        while !self.metadata.has_synced() {
+            tick().await;
+            if self.metadata.has_leader() {
+                self.metadata.sync().await;
+            }
+        }
+        // Groups may have been removed while this server was down.
+        let stored = self.replicas.log().and_then(|log| log.groups().ok());
+        let mut due = BTreeSet::from_iter(stored.unwrap_or_default());
+        let mut has_deleted = true;
+        let mut failed = BTreeSet::new();
+        let mut retried = Instant::now();
+        let mut running = BTreeMap::<GroupId, Ticket<_>>::new();
+        loop {
+            running.retain(|group, ticket| {
+                let Some(outcome) = ticket.try_take() else { return true };
+                failed.remove(group);
+                match outcome {
+                    Outcome::Applied(Ok(false)) => {}
+                    Outcome::Applied(Ok(true)) => {
+                        self.verifier.forget(*group);
+                        has_deleted = true;
+                    }
+                    Outcome::Applied(Err(reason)) => {
+                        failed.insert(*group);
+                        raise!(
+                            self.conditions,
+                            Kind::ReplicaNotReconciled,
+                            "cannot start or delete this server's replica of {group}, and will try again: {reason}"
+                        );
+                    }
+                    _ => _ = failed.insert(*group),
+                }
+                false
+            });
+            due.extend(self.metadata.take_changed());
+            if retried.elapsed() >= RETRY_INTERVAL {
+                due.extend(&failed);
+                retried = Instant::now();
+            }
+            for group in mem::take(&mut due) {
+                if let Entry::Vacant(entry) = running.entry(group) {
+                    entry.insert(self.replicas.spawn(move |replicas| reconcile_group(replicas, group)));
+                } else {
+                    due.insert(group);
+                }
+            }
+            if failed.is_empty() {
+                self.conditions.clear(Kind::ReplicaNotReconciled);
+            }
+            if mem::take(&mut has_deleted) {
+                let groups = &self.metadata.snapshot().groups;
+                self.replicas.failures.applying.forget(|group| groups.was_removed(group));
+            }
+            tick().await;
+        }
+    }
+}
+
+/// Returns whether the replica has left this server, or why this must be tried again.
+fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, String> {
+    replicas.learn_skips(group);
+    match replicas.reconcile(group) {
+        Ok(()) => replicas.delete_departed(group).map_err(|error| error.to_string()),
+        // The replica has failed, which the watchdog reports.
+        Err(ServerError::Stopped(StopReason::Panicked { .. })) => Ok(false),
+        Err(ServerError::Stopped(StopReason::Hung(_))) => {
+            Err("its state machine hangs, so its data stay: restart this server if that lasts".to_owned())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}

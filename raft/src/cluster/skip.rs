@@ -1,0 +1,212 @@
+//! Skips a command at which the replicas of a group have failed. [`failure`](crate::replica::failure) explains the protocol, and
+//! why it is safe.
+//!
+//! A halted replica is restarted when it may pass its command. A leader that is halted hands its leadership to
+//! a replica that has got further.
+
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
+
+use super::{
+    GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
+    reconciler::{pause, tick, tick_with},
+};
+use crate::{
+    admin::{AdminError, BlockedOn, refused, rpc, rpc::Rpc as _},
+    consensus::NodeId,
+    env,
+    group::{GroupId, server_of},
+    metadata::{GroupChange, MetadataCommand, Placement, Skip},
+    node::{FailureCause, Method},
+    protocol::{Rejection, Response},
+    replica::Replicas,
+    task::{block_on, join_all, timeout},
+    util::backoff::Backoff,
+};
+
+/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+/// Skips commands, and helps the replicas on this server that are halted.
+pub(crate) struct Skipper {
+    metadata: Arc<MetadataStore>,
+    replicas: Arc<Replicas>,
+    peers: Arc<Peers>,
+}
+
+impl Skipper {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
+        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+    }
+
+    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it. The skip fails
+    /// if a replica does not answer, or does not catch up, within the grace period. It may have been starting.
+    pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        self.metadata.retry_with_grace(blocked_on, || {
+            let placement = self.metadata.snapshot().groups.group(group).cloned();
+            let Some(placement) = placement else { return refused("the group was removed") };
+            if placement.skipped.contains(&index) {
+                return Ok(Some(()));
+            }
+            // Ask first without a promise, so that a skip that is not possible holds no replica back.
+            self.ask_replicas(group, &placement, index, None)?;
+            let (round, generation) = (placement.skip_round, placement.generation);
+            let left = self.ask_replicas(group, &placement, index, Some(round))?;
+            let skip = GroupChange::Skip(Skip { group, index, round, generation, left });
+            self.metadata.commit_one(MetadataCommand::Groups(skip)).map(|_| None)
+        })?;
+        // The command is skipped even if this server cannot restart its replica.
+        let _is_running = self.metadata.retry(GRACE_PERIOD, |_| {
+            self.replicas.failures.of(group).is_none_or(|failure| failure.index != index).then_some(Ok(()))
+        });
+        Ok(())
+    }
+
+    /// Asks all replicas whether the command can be skipped, and for their promises if there is a `round`. Returns those that need
+    /// not promise. The error is `InProgress` if a later attempt may succeed.
+    fn ask_replicas(
+        &self,
+        group: GroupId,
+        placement: &Placement,
+        index: u64,
+        round: Option<u64>,
+    ) -> Result<Vec<NodeId>, AdminError> {
+        let ask = async |node| {
+            (node, self.peers.send(node, rpc::PromiseSkip(group, index, round), PROBE_TIMEOUT).await)
+        };
+        let (mut members, mut waiting) = (Vec::new(), Vec::new());
+        for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
+            match response {
+                Ok(promise @ Response::Value(_)) => {
+                    members.extend(rpc::PromiseSkip::decode(promise).or_else(|it| refused(it.to_string()))?);
+                }
+                Ok(Response::Failed(reason)) => return refused(reason),
+                Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
+                _ => waiting.push((node, format!("{} does not answer", server_of(node)))),
+            }
+        }
+        let has_left = |node: &NodeId| placement.leaving.contains(node) && !members.contains(node);
+        match waiting.iter().find(|(node, _)| !has_left(node)) {
+            Some((_, reason)) => Err(AdminError::InProgress(format!(
+                "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
+                 it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
+            ))),
+            None if members.is_empty() => {
+                refused(format!("no replica has failed at index {index}: check the index and the group"))
+            }
+            None => Ok(waiting.into_iter().map(|(node, _)| node).collect()),
+        }
+    }
+
+    /// Says whether this server has certainly not applied the command at `index`. If so, and if there is a `round`, it durably
+    /// promises not to apply it before that round has ended. This may block.
+    pub(crate) fn promise_skip(
+        &self,
+        group: GroupId,
+        index: u64,
+        round: Option<u64>,
+    ) -> Result<Vec<NodeId>, Rejection> {
+        let members = self.check_not_applied(group, index)?;
+        let Some(round) = round else { return Ok(members) };
+        if let Err(error) = self.replicas.failures.skips.promise(group, index, round) {
+            let server = self.metadata.server;
+            return Err(Rejection::InProgress(format!("{server} cannot write to its directory ({error})")));
+        }
+        // The replica may have gone on before it saw the promise.
+        self.check_not_applied(group, index)
+    }
+
+    fn check_not_applied(&self, group: GroupId, index: u64) -> Result<Vec<NodeId>, Rejection> {
+        let (server, replica) = (self.metadata.server, self.replicas.running(group));
+        let waits = |reason: &str| Err(Rejection::InProgress(format!("{server} {reason}")));
+        let has_applied = |advice: &str| {
+            Err(Rejection::Failed(format!(
+                "{server} has applied index {index}, so it cannot be skipped: {advice}"
+            )))
+        };
+        if self.replicas.failures.applying.applied_before(group) >= index {
+            return Err(Rejection::Failed(format!(
+                "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
+            )));
+        }
+        let log = self.replicas.log().and_then(|log| log.summary(group).ok()?);
+        if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
+            return Ok(Vec::new());
+        }
+        let Some(replica) = replica else { return waits("runs no replica of the group") };
+        let Some(failure) = self.replicas.failures.of(group) else {
+            return match replica.node.last_applied().0 {
+                applied if applied < index => {
+                    waits(&format!("has applied the log only up to index {applied}"))
+                }
+                _ => has_applied(
+                    "if other replicas have failed there, restart them with the program that this server runs",
+                ),
+            };
+        };
+        match failure.index.cmp(&index) {
+            Ordering::Greater => has_applied(&format!("it has failed later, at index {}", failure.index)),
+            Ordering::Less => waits(&format!("has failed earlier, at index {}", failure.index)),
+            Ordering::Equal if failure.cause == FailureCause::Promise => {
+                waits("awaits the end of an earlier attempt")
+            }
+            Ordering::Equal if failure.method != Method::Apply => Err(Rejection::Failed(format!(
+                "`{}` has failed on {server}, and only commands can be skipped: correct the program, and restart the servers",
+                failure.method
+            ))),
+            Ordering::Equal => Ok(Vec::from_iter(replica.node.status().core.membership.members())),
+        }
+    }
+
+    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
+    pub(crate) async fn restart_unblocked(&self) {
+        let failures = &self.replicas.failures;
+        let mut running = BTreeMap::new();
+        loop {
+            for (group, failure) in failures.halted() {
+                self.replicas.learn_skips(group);
+                let may_restart = match failures.skips.is_skipped(group, failure.index) {
+                    Some(true) => failure.method == Method::Apply,
+                    Some(false) => failure.cause == FailureCause::Promise,
+                    None => false,
+                };
+                if may_restart {
+                    let restart = move |replicas: &Replicas| replicas.restart(group);
+                    running.entry(group).or_insert_with(|| self.replicas.spawn(restart));
+                }
+            }
+            tick_with(&mut running).await;
+        }
+    }
+
+    pub(crate) async fn unblock_halted(&self) {
+        loop {
+            let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+            while !self.replicas.failures.halted().is_empty() {
+                self.try_to_unblock().await;
+                pause(pauses.next()).await;
+            }
+            tick().await;
+        }
+    }
+
+    /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
+    async fn try_to_unblock(&self) {
+        for (group, failure) in self.replicas.failures.halted() {
+            let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index);
+            if let Some(round) = promised.filter(|_| failure.cause == FailureCause::Promise) {
+                let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
+                drop(self.metadata.replica.submit(command.encode()));
+            }
+            let Some(replica) = self.replicas.running(group).filter(|replica| replica.leads()) else {
+                continue;
+            };
+            let voters = replica.node.status().core.membership.voters;
+            let others = voters.nodes().filter(|node| *node != replica.id());
+            let statuses = self.peers.call_all(others, rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
+            let further = statuses.into_iter().map(|(node, status)| (status.applied, node)).max();
+            if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
+                timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Uses the disk regularly, so that a fault shows on an idle server too.
+
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+
+use slog::Logger;
+
+use super::Watchdog;
+use crate::{
+    consensus::StorageError,
+    data_dir::{DataDir, MetaFile},
+    env::{File, FileSystem, OpenMode, sync::Mutex},
+    log::internals::DiskUsage,
+    replica::Replicas,
+    util::resource_errors::is_exhausted,
+};
+
+/// The time between two probes.
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The sizes are measured in one of this many probes, because there may be thousands of files.
+const PROBES_TO_MEASURE: u64 = 5;
+
+/// What the probes have found.
+#[derive(Clone, Default)]
+pub(super) struct DiskStatus {
+    /// The number of the probe that is in progress.
+    pub(super) running: Option<u64>,
+    /// The error of the last probe.
+    pub(super) error: Option<String>,
+    pub(super) usage: DiskUsage,
+}
+
+/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
+/// would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
+pub(super) struct DiskProbe {
+    replicas: Arc<Replicas>,
+    status: Arc<Mutex<DiskStatus>>,
+    logger: Logger,
+    files: Arc<dyn FileSystem>,
+    identity: Arc<MetaFile>,
+    /// The directories in which the server creates files.
+    directories: [PathBuf; 4],
+    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
+    scratch: Option<Box<dyn File>>,
+    count: u64,
+}
+
+impl DiskProbe {
+    pub(super) fn new(watchdog: &Watchdog, directory: &DataDir) -> Self {
+        Self {
+            replicas: Arc::clone(&watchdog.replicas),
+            status: Arc::clone(&watchdog.disk),
+            logger: watchdog.conditions.logger().clone(),
+            files: directory.shared_files(),
+            identity: Arc::clone(&directory.identity_file),
+            directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),
+            scratch: directory.scratch_file().ok(),
+            count: 0,
+        }
+    }
+
+    /// Makes one probe. Returns the pause before the next one.
+    pub(super) fn run(&mut self) -> Duration {
+        self.count += 1;
+        self.status.lock().running = Some(self.count);
+        let error = match self.check_log() {
+            Ok(()) => self
+                .write()
+                .err()
+                .map(|error| error.to_string())
+                .or_else(|| self.find_unwritable())
+                .or_else(|| self.repair_files()),
+            Err(error) => {
+                let text = error.to_string();
+                // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
+                let reason = error.into();
+                self.replicas.all().iter().for_each(|replica| replica.node.fail(Clone::clone(&reason)));
+                Some(text)
+            }
+        };
+        if self.count.is_multiple_of(PROBES_TO_MEASURE) {
+            self.measure();
+        }
+        let mut status = self.status.lock();
+        (status.running, status.error) = (None, error);
+        PROBE_INTERVAL
+    }
+
+    /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
+    fn check_log(&self) -> Result<(), StorageError> {
+        let Some(log) = self.replicas.log() else { return Ok(()) };
+        log.check()?;
+        match self.files.open(&self.identity.path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(log.fail_without(&self.identity.path))
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Repairs the small files without which the server would not start. Describes one that stays damaged.
+    fn repair_files(&self) -> Option<String> {
+        // While the log is open, no other server can run in this directory.
+        let _log = self.replicas.log()?;
+        self.identity.repair(&self.logger).or(self.replicas.failures.skips.file.repair(&self.logger))
+    }
+
+    /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.
+    fn find_unwritable(&self) -> Option<String> {
+        self.directories.iter().find_map(|directory| {
+            let error = self.files.check_writable(directory).err()?;
+            matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
+                .then(|| format!("it cannot create files in {}: {error}", directory.display()))
+        })
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let Some(file) = &self.scratch else { return Ok(()) };
+        match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
+            // The log has reserved its room, and says itself when that is used up.
+            Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
+            written => written,
+        }
+    }
+
+    pub(super) fn measure(&self) {
+        if let Some(usage) = self.replicas.log().and_then(|log| log.disk_usage()) {
+            self.status.lock().usage = usage;
+        }
+    }
+}

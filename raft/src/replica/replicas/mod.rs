@@ -1,0 +1,370 @@
+//! The replicas on this server.
+//!
+//! A replica runs here when the placement table lists it here, and the program has started its group with
+//! [`Server::group`](crate::Server::group). The main group has a replica on every server.
+
+mod start;
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use slog::error;
+
+use super::{
+    Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, reads::read_threads, slot::HUNG,
+    versions::Versions,
+};
+use crate::{
+    consensus::{NodeId, StorageError},
+    data_dir::DataDir,
+    env::sync::RwLock,
+    error::ServerError,
+    group::{GroupId, server_of},
+    health::Conditions,
+    log::DiskLog,
+    node::{
+        Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
+        internals::{Completion, check_settings},
+    },
+    protocol::Topology,
+    transport::{Transport as _, tcp::TcpTransport},
+    typed::{CallError, StateDirs},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+};
+
+/// The log and the threads that all nodes share.
+#[derive(Clone)]
+pub(crate) struct Runtime {
+    pub(crate) log: DiskLog,
+    pub(crate) host: Host,
+    /// A server that stops waits until all clones are dropped, because their owners may use its directory.
+    pub(crate) in_use: Arc<LatchGuard>,
+}
+
+/// The service that starts, finds and stops the replicas on this server.
+pub(crate) struct Replicas {
+    /// Says which replicas must run.
+    pub(crate) metadata: Arc<MetadataCache>,
+    pub(crate) versions: Arc<Versions>,
+    pub(crate) digests: Arc<Digests>,
+    pub(crate) failures: Arc<Failures>,
+    /// The groups that the program has started, the main group, and that of the metadata.
+    slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
+    main: Arc<ReplicaSlot>,
+    /// `None` after the server has stopped. Its handles must not keep the directory locked then.
+    runtime: RwLock<Option<Runtime>>,
+    /// `None` for a server that is alone and does not listen for others.
+    transport: Option<TcpTransport>,
+    states: StateDirs,
+    /// The threads for reads in the background, and those that start and stop replicas.
+    read_threads: Arc<BlockingPool>,
+    threads: Arc<BlockingPool>,
+    conditions: Conditions,
+}
+
+/// A replica that is stopped while its data are replaced. It does not vote meanwhile. Dropping this starts it.
+pub(crate) struct Suspended<'a> {
+    replicas: &'a Replicas,
+    slot: Arc<ReplicaSlot>,
+    _in_use: Arc<LatchGuard>,
+}
+
+impl Replicas {
+    /// Returns the service with empty slots for the metadata and the main group.
+    pub(crate) fn new(
+        main: Arc<ReplicaSlot>,
+        metadata: &Arc<MetadataCache>,
+        runtime: Runtime,
+        transport: Option<TcpTransport>,
+        directory: &DataDir,
+        verify_interval: Option<Duration>,
+        conditions: &Conditions,
+    ) -> Result<Self, ServerError> {
+        let own = Arc::new(ReplicaSlot::of_metadata(Arc::clone(metadata), main.config.for_named_group()));
+        let versions = Versions::default();
+        versions.register_type(main.state_type);
+        Ok(Self {
+            metadata: Arc::clone(metadata),
+            versions: Arc::new(versions),
+            digests: Digests::new(verify_interval),
+            failures: Arc::new(Failures::open(directory, conditions.logger())?),
+            slots: RwLock::new([own, Arc::clone(&main)].map(|slot| (slot.group, slot)).into()),
+            main,
+            runtime: RwLock::new(Some(runtime)),
+            transport,
+            states: StateDirs::new(directory.shared_files(), directory.join("states")),
+            read_threads: read_threads(),
+            threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
+            conditions: conditions.clone(),
+        })
+    }
+
+    /// Returns the settings of the main group.
+    pub(crate) fn config(&self) -> &GroupConfig {
+        &self.main.config
+    }
+
+    /// Checks that a replica can start with these settings.
+    pub(crate) fn check_config(&self, config: &GroupConfig) -> Result<(), StartError> {
+        let max_bytes = self.transport.as_ref().map_or(usize::MAX, |it| it.sender().max_message_bytes());
+        check_settings(&config.raft, &config.node, max_bytes)
+    }
+
+    /// Returns the log, unless the server has stopped.
+    pub(crate) fn log(&self) -> Option<DiskLog> {
+        Some(self.runtime.read().as_ref()?.log.clone())
+    }
+
+    /// Returns a guard for whose end the stop of the server waits, unless that has begun.
+    pub(crate) fn use_directory(&self) -> Option<Arc<LatchGuard>> {
+        Some(Arc::clone(&self.runtime.read().as_ref()?.in_use))
+    }
+
+    /// Returns whether the server has begun to stop its replicas.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.runtime.read().is_none()
+    }
+
+    pub(crate) fn slot(&self, group: GroupId) -> Option<Arc<ReplicaSlot>> {
+        self.slots.read().get(&group).cloned()
+    }
+
+    pub(crate) fn slots(&self) -> Vec<Arc<ReplicaSlot>> {
+        self.slots.read().values().cloned().collect()
+    }
+
+    /// Returns the group's replica on this server, if there is one.
+    pub(crate) fn get(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.slots.read().get(&group)?.replica()
+    }
+
+    /// Like [`get`](Self::get), but returns `None` if the replica has stopped by itself.
+    pub(crate) fn running(&self, group: GroupId) -> Option<Arc<Replica>> {
+        self.get(group).filter(|replica| replica.node.stop_reason().is_none())
+    }
+
+    /// Returns all replicas on this server.
+    pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
+        self.slots.read().values().filter_map(|slot| slot.replica()).collect()
+    }
+
+    /// Returns the replica of the main group that runs, or has run last.
+    #[expect(clippy::expect_used, reason = "a server does not start without one")]
+    pub(crate) fn main(&self) -> Arc<Replica> {
+        self.main.latest().expect("the main group has started")
+    }
+
+    /// Returns the status of the replica of the main group. It has stopped only if the server has, and not while it is restarted.
+    pub(crate) fn main_status(&self) -> NodeStatus {
+        let mut status = self.main().node.status();
+        status.stopped = self.stop_reason();
+        status
+    }
+
+    /// Returns why the server has stopped. It stops with the metadata, and if the main group stops by itself.
+    pub(crate) fn stop_reason(&self) -> Option<StopReason> {
+        let main = self.main().node.stop_reason().filter(|it| !matches!(it, StopReason::Requested));
+        main.or_else(|| self.slot(GroupId::METADATA)?.latest()?.node.stop_reason())
+    }
+
+    /// Stops the metadata and the main group. The nodes log the reason.
+    pub(crate) fn fail(&self, reason: &StopReason) {
+        self.main().node.fail(reason.clone());
+        if let Some(metadata) = self.get(GroupId::METADATA) {
+            metadata.node.fail(reason.clone());
+        }
+        self.main.close(CallError::STOPPED);
+    }
+
+    /// Returns where a group runs, for its clients.
+    pub(crate) fn topology(&self, group: GroupId) -> Topology {
+        let metadata = &self.metadata;
+        let (has_synced, addresses) = (metadata.has_synced(), metadata.latest_addresses());
+        let address = |node: NodeId| addresses.get(&server_of(node)).cloned();
+        let members: Vec<_> = addresses.values().cloned().collect();
+        let replicas = match metadata.snapshot().groups.group(group) {
+            Some(placement) => placement.replicas().filter_map(address).collect(),
+            None => members.clone(),
+        };
+        let replica = self.running(group);
+        let leader = replica.as_ref().and_then(|replica| replica.node.status().core.leader);
+        let leads = replica.as_ref().is_some_and(|replica| leader == Some(replica.id()));
+        Topology {
+            members,
+            has_synced,
+            replicas,
+            leader: leader.and_then(address),
+            has_replica: replica.is_some(),
+            leads,
+        }
+    }
+
+    /// Stores what the metadata say about the skipped commands of a group, if they list a replica on this server.
+    pub(crate) fn learn_skips(&self, group: GroupId) {
+        let placement = self.metadata.snapshot().groups.group(group).filter(|it| it.skip_round > 0).cloned();
+        if let Some(placement) = placement.filter(|it| it.replica_on(self.metadata.server).is_some()) {
+            self.failures.skips.learn(group, placement.skip_round, &placement.skipped);
+        }
+    }
+
+    /// Starts an existing group in `new`. If this program has already started it, returns the earlier slot.
+    pub(crate) fn register(&self, new: ReplicaSlot) -> Result<Arc<ReplicaSlot>, ServerError> {
+        let new = Arc::new(new);
+        let ReplicaSlot { group, ref name, state_type, .. } = *new;
+        let slot = Arc::clone(self.slots.write().entry(group).or_insert(Arc::clone(&new)));
+        if slot.state_type.id != state_type.id {
+            return Err(ServerError::Config(format!(
+                "the group {name} runs with a state of the type {}, not {}: give each group a name of its own",
+                slot.state_type.name, state_type.name
+            )));
+        }
+        self.versions.register_type(state_type);
+        self.versions.register(group, state_type.version);
+        let Err(mut error) = self.reconcile(group) else { return Ok(slot) };
+        // The handles of an earlier start still use the slot.
+        if Arc::ptr_eq(&slot, &new) && slot.is_empty() {
+            self.slots.write().remove(&group);
+        }
+        if let ServerError::ProgramTooOld(reason) = &mut error {
+            *reason = format!("the group {name} does not start: {reason}");
+        }
+        Err(error)
+    }
+
+    /// Runs `work` on another thread, so that a slow state delays only its own group. If there is no thread,
+    /// the ticket is refused.
+    pub(crate) fn spawn<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Ticket<T> {
+        let (completion, ticket) = Completion::ticket();
+        let replicas = Arc::clone(self);
+        let _started = self.threads.run(Box::new(move || {
+            if let Some(_in_use) = replicas.use_directory() {
+                completion.complete(Outcome::Applied(work(&replicas)));
+            }
+        }));
+        ticket
+    }
+
+    /// Starts the replica that the metadata list on this server, and stops any other replica of the group.
+    /// This blocks for as long as the state needs.
+    pub(crate) fn reconcile(&self, group: GroupId) -> Result<(), ServerError> {
+        let Some(slot) = self.slot(group) else { return Ok(()) };
+        if !self.metadata.snapshot().groups.was_removed(group) {
+            return slot.reconcile(&self.metadata, |spec| self.start(&slot, spec));
+        }
+        slot.close(CallError::GroupRemoved);
+        // It no longer matters whether the replica had stopped by itself.
+        let _reason = slot.join(true);
+        if !slot.is_empty() {
+            return Err(ServerError::Stopped(HUNG));
+        }
+        self.slots.write().remove(&group);
+        Ok(())
+    }
+
+    /// Stops the group's replica. Returns `None` if it is not running, or hangs.
+    pub(crate) fn suspend(&self, group: GroupId) -> Option<Suspended<'_>> {
+        let slot = self.slot(group)?;
+        let in_use = self.use_directory()?;
+        let was_running = slot.suspend().inspect_err(|hung| self.on_restart_failed(group, hung)).ok()?;
+        was_running.then(|| Suspended { replicas: self, slot, _in_use: in_use })
+    }
+
+    /// Stops the group's replica, and starts it again unless its log is damaged.
+    pub(crate) fn restart(&self, group: GroupId) {
+        drop(self.suspend(group));
+    }
+
+    fn on_restart_failed(&self, group: GroupId, reason: &StopReason) {
+        let what = self.metadata.describe(group);
+        error!(self.conditions.logger(), "the replica of {what} cannot be restarted, and has {reason}");
+        let is_exhausted =
+            matches!(reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
+        if group == GroupId::MAIN && !is_exhausted {
+            self.fail(reason);
+        }
+        // The reconciler tries again if that may help.
+        self.metadata.mark_changed(group);
+    }
+
+    /// Deletes the data of the group's replicas that have left this server, and returns whether there are
+    /// such replicas. The metadata must be current.
+    pub(crate) fn delete_departed(&self, group: GroupId) -> Result<bool, StorageError> {
+        let server = self.metadata.server;
+        let groups = &self.metadata.snapshot().groups;
+        let slot = self.slot(group);
+        let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
+        // The main group starts at every start of the server, so its data stay until that is removed.
+        if is_here || group == GroupId::MAIN || slot.as_ref().is_some_and(|slot| !slot.is_empty()) {
+            return Ok(false);
+        }
+        let (Some(last), Some(log)) = (groups.last_replica_on(group, server), self.log()) else {
+            return Ok(false);
+        };
+        self.versions.forget(group, slot.map(|slot| slot.state_type.version));
+        self.digests.forget(group);
+        remove_earlier_replica(&log, group, last)?;
+        log.remove_group(group, last)?;
+        self.states.remove(group, None)?;
+        Ok(true)
+    }
+
+    /// Stops all replicas. The leaders among them transfer their leadership first, all at the same time.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the server had already stopped by itself, or if any group hangs.
+    pub(crate) fn stop_all(&self) -> Result<(), StopReason> {
+        // Do this first, so that no replica is started meanwhile.
+        let runtime = self.runtime.write().take();
+        // This may close the log, which must not hold the lock.
+        drop(runtime);
+        let slots = self.slots();
+        for slot in &slots {
+            slot.close(CallError::STOPPED);
+        }
+        let mut failed = Ok(());
+        let mut hung = Ok(());
+        // When one group has used up the time for its end, all others have had as much.
+        for slot in slots.iter().rev() {
+            match slot.join(hung.is_ok()) {
+                end @ Err(StopReason::Hung(_)) => hung = end,
+                end if !slot.group.is_named() => failed = failed.and(end),
+                _ => {}
+            }
+        }
+        hung.and(failed)
+    }
+}
+
+impl Suspended<'_> {
+    /// Deletes the state that the replica `node` has on disk, so that it starts from its snapshot.
+    pub(crate) fn discard_state(&self, node: NodeId) -> io::Result<()> {
+        self.replicas.states.dir(self.slot.group, node).discard()
+    }
+}
+
+impl Drop for Suspended<'_> {
+    fn drop(&mut self) {
+        let group = self.slot.group;
+        self.slot.resume();
+        let reason = match self.replicas.reconcile(group) {
+            // If the replica has left meanwhile, its data can be deleted now.
+            Ok(()) => return self.replicas.metadata.mark_changed(group),
+            Err(ServerError::Stopped(reason)) => reason,
+            Err(ServerError::Node(error)) => error.into(),
+            Err(error) => StateError::new(error).into(),
+        };
+        self.replicas.on_restart_failed(group, &reason);
+    }
+}
+
+/// Deletes the replica that this server had before `replica`, if the server has missed its removal.
+fn remove_earlier_replica(log: &DiskLog, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
+    match log.replica(group)? {
+        Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {
+            log.remove_group(group, held)
+        }
+        _ => Ok(()),
+    }
+}

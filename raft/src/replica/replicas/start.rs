@@ -1,0 +1,140 @@
+//! Opens the state and the log of a replica, and starts its node.
+
+use std::sync::Arc;
+
+use super::{Replicas, Runtime, remove_earlier_replica};
+use crate::{
+    consensus::{Envelope, Membership, Storage as _, StorageWriter as _},
+    error::ServerError,
+    group::GroupId,
+    log::OpenError,
+    node::{StartError, StateError},
+    replica::{
+        GroupConfig, Replica, ReplicaSlot,
+        failure::ApplyGuard,
+        machine::{GroupState, ReplicaMachine},
+        metadata_cache::ReplicaSpec,
+        slot::RunningReplica,
+    },
+    transport::Transport,
+};
+
+impl Replicas {
+    /// Starts a replica. Returns `None` if it must not run. That is tried again when the reason has ended.
+    pub(super) fn start(
+        &self,
+        slot: &ReplicaSlot,
+        spec: &ReplicaSpec,
+    ) -> Result<Option<RunningReplica>, ServerError> {
+        let group = slot.group;
+        let Some(runtime) = self.runtime.read().clone() else { return Ok(None) };
+        if runtime.log.is_damaged(group) {
+            return Ok(None);
+        }
+        self.versions.register(group, slot.state_type.version);
+        self.learn_skips(group);
+        let running = match self.start_node(slot, &runtime, spec) {
+            Ok(running) => running,
+            // The metadata on this server are outdated: this replica was already removed.
+            Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(None),
+            Err(ServerError::Log(OpenError::OtherReplica { held, .. }))
+                if group.server_of(held) == group.server_of(spec.node) =>
+            {
+                return Ok(None);
+            }
+            // The start has found new damage.
+            Err(_) if runtime.log.is_damaged(group) => return Ok(None),
+            Err(error) => {
+                // If the stored state has a later version, the start has failed only because of that.
+                self.versions.check(group)?;
+                return Err(error);
+            }
+        };
+        let node = running.node.handle();
+        let core = node.status().core;
+        // A node that is the only voter need not wait for an election timeout.
+        if core.membership.voters == Membership::of_voters([spec.node]).voters
+            || (spec.campaigns_first && core.last_index.0 == 0)
+        {
+            node.campaign();
+        }
+        match &self.transport {
+            Some(transport) if group == GroupId::METADATA => transport.attach(node),
+            Some(transport) => transport.attach_group(group, spec.node, node)?,
+            None => {}
+        }
+        Ok(Some(running))
+    }
+
+    fn start_node(
+        &self,
+        slot: &ReplicaSlot,
+        Runtime { log, host, .. }: &Runtime,
+        spec: &ReplicaSpec,
+    ) -> Result<RunningReplica, ServerError> {
+        let ReplicaSlot { group, ref name, state_type, .. } = *slot;
+        self.versions.require(group, spec.system.version)?;
+        self.versions.activate(group, spec.system.version);
+        let user = slot.open.lock()(self.states.dir(group, spec.node));
+        let user = user.map_err(|error| StartError::from(StateError::new(error)))?;
+        remove_earlier_replica(log, group, spec.node).map_err(StartError::from)?;
+        let storage = log.group(group, spec.node, spec.initial_members.clone())?;
+        let last = storage.reader().last_index().unwrap_or_default();
+        let conditions = self.conditions.of_group(name);
+        let alive = Arc::new(());
+        let state = Arc::downgrade(&alive);
+        let mut machine = ReplicaMachine::new(GroupState {
+            group,
+            user,
+            state_type,
+            system: spec.system,
+            guard: ApplyGuard::new(&self.failures, group, name, last),
+            conditions: conditions.clone(),
+            versions: Arc::clone(&self.versions),
+            digests: Arc::clone(&self.digests),
+            is_changed: false,
+            last_at_start: last,
+            is_digest_due: false,
+            _alive: alive,
+        });
+        let GroupConfig { mut raft, node: options } = slot.config.clone();
+        if let Some(limits) = options.overrides.session_limits {
+            machine.sessions.set_limits(limits);
+        }
+        raft.id = spec.node;
+        // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
+        raft.forward_proposals = true;
+        // The status of the main group is that of the server, so it must notice at once when a member is silent.
+        let host = if group == GroupId::MAIN { &host.without_quiescence() } else { host };
+        let session_usage = Arc::clone(&machine.session_usage);
+        let node = match &self.transport {
+            Some(tcp) => {
+                host.start_machine(raft, options, machine, storage, tcp.sender_of(group), &conditions)
+            }
+            None => host.start_machine(raft, options, machine, storage, NoNetwork(group), &conditions),
+        }?;
+        let replica = Arc::new(Replica {
+            group,
+            node: node.handle(),
+            state_type,
+            versions: Arc::clone(&self.versions),
+            failures: Arc::clone(&self.failures),
+            read_threads: Arc::clone(&self.read_threads),
+            session_usage,
+        });
+        Ok(RunningReplica { replica, node, transport: self.transport.clone(), state })
+    }
+}
+
+/// The network of a group on a server that is alone, and does not listen for others.
+struct NoNetwork(GroupId);
+
+impl Transport for NoNetwork {
+    fn send(&mut self, messages: &mut Vec<Envelope>) {
+        messages.clear();
+    }
+
+    fn group(&self) -> GroupId {
+        self.0
+    }
+}
