@@ -1,7 +1,10 @@
 //! The memory that a replica needs while its group is quiesced. A server may have tens of thousands of them.
+//! A replica whose group was removed must return its memory.
 
 use std::{
     alloc::System,
+    path::Path,
+    sync::Mutex,
     thread,
     time::{Duration, Instant},
 };
@@ -35,6 +38,16 @@ const BYTES_MAX: usize = 12_500;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The number of groups that each round creates and removes.
+const GROUPS_PER_ROUND: usize = 50;
+const ROUNDS: usize = 5;
+
+/// The most heap memory that a removed replica may leave behind. It leaves about 500 bytes.
+const REMOVED_BYTES_MAX: usize = 1_500;
+
+/// The allocator counts for the whole process, so only one test may run at a time.
+static MEASURING: Mutex<()> = Mutex::new(());
+
 #[derive(Clone, Serialize, Deserialize)]
 struct Empty;
 
@@ -47,20 +60,9 @@ impl Replicated for Empty {
 
 #[test]
 fn a_quiesced_replica_needs_little_memory() {
+    let _measuring = MEASURING.lock();
     let directory = tempfile::tempdir().unwrap();
-    let open = |name| {
-        let builder = Server::open(directory.path().join(name)).listen("127.0.0.1:0").timeout(TIMEOUT);
-        // With the default tick, so many elections at once would time out again and again on a busy machine.
-        builder.logger(logging::discard()).configure(|config| config.node.tick = Duration::from_millis(200))
-    };
-    let first = open("1").start(Empty).unwrap();
-    let [second, third] =
-        ["2", "3"].map(|name| open(name).join(first.server_status().address).start(Empty).unwrap());
-    // Otherwise the result would vary with the moment at which the joins end.
-    for server in ["n2", "n3"] {
-        first.admin().promote(server).wait(TIMEOUT).unwrap();
-    }
-    let servers = [first, second, third];
+    let servers = start_servers(directory.path());
 
     let mut replicas: Vec<Group<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);
     let [before, after] = [0..FIRST, FIRST..FIRST + MORE].map(|numbers| {
@@ -76,6 +78,67 @@ fn a_quiesced_replica_needs_little_memory() {
     assert!(bytes <= BYTES_MAX, "that is more than {BYTES_MAX}");
 }
 
+#[test]
+fn removed_groups_return_their_memory() {
+    let _measuring = MEASURING.lock();
+    let directory = tempfile::tempdir().unwrap();
+    let servers = start_servers(directory.path());
+    let mut growths = Vec::new();
+    let mut before = allocated();
+    for round in 0..ROUNDS {
+        create_and_remove_groups(&servers, round);
+        let after = allocated();
+        growths.push(after.saturating_sub(before) / (GROUPS_PER_ROUND * REPLICAS));
+        before = after;
+    }
+    eprintln!("in each round, a removed replica has left so many bytes of heap memory: {growths:?}");
+    // A leak shows in every round, whereas buffers that all groups share grow only in some rounds.
+    growths.sort_unstable();
+    let median = growths[(ROUNDS - 1) / 2];
+    assert!(median <= REMOVED_BYTES_MAX, "{median} is more than {REMOVED_BYTES_MAX}");
+}
+
+fn create_and_remove_groups(servers: &[Server<Empty>], round: usize) {
+    let names: Vec<_> = (0..GROUPS_PER_ROUND).map(|number| format!("{round}-{number}")).collect();
+    let mut replicas = Vec::new();
+    for server in servers {
+        let groups = server.group(&names[0]).and(&names[1..]).timeout(TIMEOUT);
+        replicas.extend(groups.start_all(|_| Empty).unwrap());
+    }
+    let calls: Vec<_> = replicas.iter().map(|it| it.with_timeout(TIMEOUT).call_async(())).collect();
+    for mut call in calls {
+        call.wait(TIMEOUT).unwrap();
+    }
+    let admin = servers[0].admin();
+    for name in &names {
+        admin.group(name).remove().wait(TIMEOUT).unwrap();
+    }
+    let begin = Instant::now();
+    while replicas.iter().any(|replica| replica.status().is_some()) {
+        assert!(begin.elapsed() < TIMEOUT, "not all replicas have stopped");
+        thread::sleep(Duration::from_millis(20));
+    }
+    drop(replicas);
+    // The servers delete the data of the replicas in the background.
+    thread::sleep(Duration::from_millis(300));
+}
+
+fn start_servers(directory: &Path) -> [Server<Empty>; REPLICAS] {
+    let open = |name| {
+        let builder = Server::open(directory.join(name)).listen("127.0.0.1:0").timeout(TIMEOUT);
+        // With the default tick, so many elections at once would time out again and again on a busy machine.
+        builder.logger(logging::discard()).configure(|config| config.node.tick = Duration::from_millis(200))
+    };
+    let first = open("1").start(Empty).unwrap();
+    let [second, third] =
+        ["2", "3"].map(|name| open(name).join(first.server_status().address).start(Empty).unwrap());
+    // Otherwise the result would vary with the moment at which the joins end.
+    for server in ["n2", "n3"] {
+        first.admin().promote(server).wait(TIMEOUT).unwrap();
+    }
+    [first, second, third]
+}
+
 /// Waits until all replicas are quiesced, and returns the allocated bytes.
 fn allocated_when_quiesced(replicas: &[Group<Empty>]) -> usize {
     let begin = Instant::now();
@@ -83,6 +146,10 @@ fn allocated_when_quiesced(replicas: &[Group<Empty>]) -> usize {
         assert!(begin.elapsed() < TIMEOUT, "not all replicas are quiesced");
         thread::sleep(Duration::from_millis(20));
     }
+    allocated()
+}
+
+fn allocated() -> usize {
     let stats = ALLOCATOR.stats();
     stats.bytes_allocated - stats.bytes_deallocated
 }

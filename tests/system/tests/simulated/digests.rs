@@ -271,3 +271,58 @@ fn a_state_without_a_digest_is_reported_as_unchecked() {
         assert_eq!(servers[0].server_status().replicas_without_digest, 1);
     });
 }
+
+/// A [`Hold`] of this word stops the digests of [`Hanging`].
+const DIGEST: &str = "(digest)";
+
+/// A state whose digest hangs if it contains `true`.
+#[derive(Clone, Serialize, Deserialize)]
+struct Hanging(bool);
+
+impl Replicated for Hanging {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {}
+
+    fn digest(&self) -> Option<Digest> {
+        if self.0 {
+            Hold::wait(DIGEST);
+        }
+        Replicated::digest(&Jobs::default())
+    }
+}
+
+/// Makes the main group differ, after the digests of these groups have begun to hang on some servers.
+fn find_difference_while_digests_hang(names: &[&str], hangs_on: [bool; 3]) {
+    let servers: [Server<Jobs>; 3] = cluster_with(&addresses(), |_| {});
+    let hold = Hold::new(DIGEST);
+    for name in names {
+        let replicas = [0, 1, 2].map(|at| servers[at].group(*name).start(Hanging(hangs_on[at])).unwrap());
+        replicas[0].call(()).unwrap();
+    }
+    within(30 * SECOND, "a digest hangs", || (hold.calls() > 0).then_some(()));
+    // The other groups are due by now, so their digests begin before the next one of the main group.
+    sleep(2 * SECOND);
+    servers[0].call(Change::AddRandom).unwrap();
+    within(120 * SECOND, "all servers report the difference", || {
+        sleep(SECOND);
+        servers.iter().all(has_alarm).then_some(())
+    });
+    assert_eq!(servers[0].server_status().differences[0].group, "main");
+}
+
+#[test]
+fn a_difference_is_found_while_another_digest_hangs_on_one_server() {
+    simulate(|| find_difference_while_digests_hang(&["a"], [true, false, false]));
+}
+
+#[test]
+fn a_difference_is_found_while_another_digest_hangs_on_all_servers() {
+    simulate(|| find_difference_while_digests_hang(&["a"], [true; 3]));
+}
+
+#[test]
+fn a_difference_is_found_while_the_digests_of_three_groups_hang() {
+    simulate(|| find_difference_while_digests_hang(&["a", "b", "c"], [true; 3]));
+}

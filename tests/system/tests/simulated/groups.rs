@@ -171,10 +171,8 @@ fn groups_of_a_single_server_spread_to_the_servers_that_join() {
             let server = start_one(server(&other).join(&address));
             (start_on(&server, "orders"), server)
         });
-        // A joint configuration still needs the first server.
         wait_until("the group is on all servers", || {
-            let voters = orders.status().unwrap().core.membership.voters;
-            voters.incoming.nodes().len() == 3 && !voters.is_joint()
+            orders.status().unwrap().core.membership.voters.incoming.nodes().len() == 3
         });
         first.stop().unwrap();
         assert_eq!(joined[0].0.call(add("a")).unwrap(), 2);

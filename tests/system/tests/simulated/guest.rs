@@ -2,7 +2,9 @@
 
 use std::{cell::Cell, panic, time::Duration};
 
-use quorate::{Replicated, Server, node::StopReason, server::ServerError, typed::CallError};
+use quorate::{
+    Replicated, Server, admin::ConditionKind, node::StopReason, server::ServerError, typed::CallError,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::support::*;
@@ -112,16 +114,17 @@ fn state_that_panics_when_its_replica_moves_here_is_reported() {
         let _groups =
             [0, 1].map(|at| servers[at].group("brittle").on(&addresses[..1]).start(Brittle(false)).unwrap());
         ALL_ARE_BRITTLE.set(true);
-        let mut moving = servers[0].admin().group("brittle").replica(&addresses[0]).move_to(&addresses[1]);
-        wait_until("the server says why", || {
-            format!("{:?}", servers[1].server_status().conditions).contains("a bug")
-        });
-        // Each attempt prints the message of its panic, so they must be rare.
-        let before = CLONES.get();
+        CLONES.set(0);
+        let _moving = servers[0].admin().group("brittle").replica(&addresses[0]).move_to(&addresses[1]);
         sleep(5 * SECOND);
-        assert!((4..=5).contains(&(CLONES.get() - before)), "{}", CLONES.get() - before);
         ALL_ARE_BRITTLE.set(false);
-        moving.wait(TIMEOUT).unwrap();
+        assert_eq!(CLONES.get(), 1, "the replica is started only once");
+        let condition = eventually("the server says why", || {
+            servers[1].server_status().conditions.into_iter().find(|it| it.kind == ConditionKind::Stopped)
+        });
+        assert_eq!(condition.group.as_deref(), Some("brittle"));
+        assert_contains(&condition.message, "a bug");
+        assert_eq!(servers[1].call(add("word")), Ok(1));
     });
 }
 

@@ -98,7 +98,8 @@ impl Hold {
         *self.1.lock()
     }
 
-    fn wait(word: &str) {
+    /// Blocks while `word` is held.
+    pub(crate) fn wait(word: &str) {
         let calls = || HELD.with(|held| held.lock().get(word).cloned());
         calls().inspect(|calls| *calls.lock() += 1);
         while calls().is_some() {

@@ -19,15 +19,16 @@ use quorate_simulator::os::{file_system, fs};
 use crate::support::{repeated::Repeated, *};
 
 /// [`Words`] in a file, which each sync replaces.
-struct Book {
+pub(super) struct Book {
     path: PathBuf,
     words: Words,
     metadata: BTreeMap<u32, Vec<u8>>,
 }
 
 impl Book {
-    fn open(directory: &Path) -> Result<Self, DatabaseError> {
+    pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("words");
+        Step::Open.wait(&path);
         let (words, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| typed::decode(&it))?;
         Ok(Self { path, words, metadata })
     }
@@ -39,6 +40,7 @@ impl OnDiskStateMachine for Book {
     type View = Words;
 
     fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
+        Step::Apply.wait(&self.path);
         Ok(self.words.apply(command))
     }
 
@@ -71,12 +73,46 @@ impl OnDiskStateMachine for Book {
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        Step::Restore.wait(&self.path);
         let mut words = Vec::new();
         snapshot.read_to_end(&mut words)?;
         self.words = typed::decode(&words)?;
         // A restore that fails leaves a file behind.
         self.sync()?;
         if self.words.counts.contains_key("illegible") { Err("a word is illegible".into()) } else { Ok(()) }
+    }
+}
+
+impl Drop for Book {
+    fn drop(&mut self) {
+        Step::Drop.wait(&self.path);
+    }
+}
+
+/// A method in which a test can make a [`Book`] hang.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    Open,
+    Restore,
+    Apply,
+    Drop,
+}
+
+impl Step {
+    /// Makes this method hang on the server with this data directory.
+    pub(super) fn hold(self, directory: &Path) -> Hold {
+        Hold::new(&self.word(directory))
+    }
+
+    /// Blocks while this method is held. `file` is `<data directory>/states/<replica>/words`.
+    fn wait(self, file: &Path) {
+        if let Some(directory) = file.ancestors().nth(3) {
+            Hold::wait(&self.word(directory));
+        }
+    }
+
+    fn word(self, directory: &Path) -> String {
+        format!("({self:?} in {})", directory.display())
     }
 }
 
