@@ -28,7 +28,8 @@
 //! # }
 //! ```
 //!
-//! A **server** is named by its address or by its id, as a [`NodeId`] or as a text such as `n3`. A **group** is named by its name.
+//! A **server** is named by its address or by its id, as a [`NodeId`](crate::NodeId) or as a text such as `n3`.
+//! A **group** is named by its name.
 //! That of the main group is [`MAIN_GROUP`].
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
@@ -62,11 +63,11 @@ pub(crate) use self::{
     requests::LocalServer,
 };
 use crate::{
-    NodeId,
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
+    metadata::ServerId,
     protocol::AdminCommand,
     task::{block_on, join_all},
     typed::State,
@@ -314,11 +315,11 @@ impl Admin {
     fn begin<const N: usize>(
         &self,
         servers: [&dyn Display; N],
-        command: impl FnOnce(&Self, [NodeId; N]) -> Result<AdminCommand, AdminError> + Send + 'static,
+        command: impl FnOnce(&Self, [ServerId; N]) -> Result<AdminCommand, AdminError> + Send + 'static,
     ) -> Operation {
         let (admin, servers) = (self.clone(), servers.map(ToString::to_string));
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
-            let mut ids = [NodeId::default(); N];
+            let mut ids = [ServerId::default(); N];
             for (id, server) in ids.iter_mut().zip(&servers) {
                 *id = admin.find_server(server)?;
             }
@@ -386,7 +387,7 @@ impl GroupAdmin {
     fn begin<const N: usize>(
         &self,
         servers: [&dyn Display; N],
-        command: impl FnOnce(GroupId, [NodeId; N]) -> AdminCommand + Send + 'static,
+        command: impl FnOnce(GroupId, [ServerId; N]) -> AdminCommand + Send + 'static,
     ) -> Operation {
         let name = self.name.clone();
         self.admin.begin(servers, move |admin, servers| Ok(command(admin.find_group(&name, true)?, servers)))

@@ -18,6 +18,7 @@ use crate::{
     env,
     env::{Instant, thread},
     group::GroupId,
+    metadata::ServerId,
     node::{Outcome, RefusalReason, internals::Completion},
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
@@ -36,7 +37,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_m
 
 /// The server in this process. It may have no address.
 pub(crate) trait LocalServer: Send + Sync {
-    fn id(&self) -> NodeId;
+    fn id(&self) -> ServerId;
 
     /// Serves a request that needs neither the disk nor a connection of its own.
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response>;
@@ -69,6 +70,7 @@ impl Admin {
         address: &str,
         request: &Request,
     ) -> Result<Response, RpcError> {
+        let server = ServerId::of(server);
         match &self.link {
             Link::Local(local) if local.id() == server => {
                 timeout(self.timeout, Arc::clone(local).serve(request.clone()))
@@ -189,13 +191,16 @@ impl Admin {
     }
 
     /// Returns the id of the server with this address or this id, such as `n3`.
-    pub(super) fn find_server(&self, server: &str) -> Result<NodeId, AdminError> {
+    pub(super) fn find_server(&self, server: &str) -> Result<ServerId, AdminError> {
         match self.ask_any(rpc::FindServer(server.to_owned())) {
             // This program may reach the server under an address that the cluster does not know, for example a proxy.
             Err(error @ AdminError::Refused(_)) if self.pool.seeds().iter().any(|seed| seed == server) => {
                 let response =
                     block_on(self.pool.to(server).call(&rpc::GetServerStatus.into(), self.timeout));
-                response.and_then(rpc::GetServerStatus::decode).map(|status| status.id).or(Err(error))
+                response
+                    .and_then(rpc::GetServerStatus::decode)
+                    .map(|status| ServerId::of(status.id))
+                    .or(Err(error))
             }
             found => found,
         }

@@ -9,7 +9,7 @@ use crate::{
     client::{RpcError, value_in},
     env,
     group::GroupId,
-    metadata::{MemberInfo, NewMember},
+    metadata::{MemberInfo, NewMember, ServerId},
     node::RefusalReason,
     protocol::{
         AdminRequest, AnnounceReply, BootstrapState, LogSummaries, PeerRequest, Rejection, ReplicaProgress,
@@ -51,13 +51,13 @@ rpcs! {
     GetServerStatus -> ServerStatus = AdminRequest::ServerStatus;
     GetReplicaStatus { group: GroupId } -> ReplicaStatus = AdminRequest::ReplicaStatus(group);
     ListGroups { after: GroupId } -> Vec<GroupStatus> = AdminRequest::Groups { after };
-    FindServer { name: String } -> NodeId = AdminRequest::FindServer(name);
+    FindServer { name: String } -> ServerId = AdminRequest::FindServer(name);
     AddDigest { group: GroupId } -> u64 = AdminRequest::Digest(group);
     Bootstrap { from: String, state: BootstrapState } -> (BootstrapState, u64) =
         PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() };
     Join { new_member: NewMember } -> MemberInfo =
         PeerRequest::Join { new_member, clock_ms: env::unix_millis() };
-    Announce { server: NodeId, address: String } -> AnnounceReply = PeerRequest::Announce { server, address };
+    Announce { server: ServerId, address: String } -> AnnounceReply = PeerRequest::Announce { server, address };
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> = PeerRequest::Versions(groups);
     GetProgress { groups: Vec<GroupId> } -> Vec<ReplicaProgress> = PeerRequest::Progress(groups);
     GetSummaries { groups: Vec<GroupId> } -> LogSummaries = PeerRequest::Summaries(groups);

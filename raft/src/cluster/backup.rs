@@ -28,11 +28,12 @@ use crate::{
     admin::{ClusterStatus, rpc},
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
     client::Download,
-    consensus::{NodeId, WriteSnapshotFn},
+    consensus::WriteSnapshotFn,
     env,
     env::{Instant, thread},
     group::GroupId,
     health::Kind,
+    metadata::ServerId,
     node::{Export, Outcome, RefusalReason, Ticket},
     protocol::PeerRequest,
     replica::Replicas,
@@ -99,7 +100,7 @@ impl Backups {
         let cluster = Manifest {
             cluster: self.metadata.initial_members.cluster(),
             clock_ms: env::unix_millis(),
-            servers: self.metadata.latest_addresses(),
+            servers: self.metadata.public_addresses(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             groups: Vec::new(),
         };
@@ -132,7 +133,7 @@ impl Backups {
 /// The server from which each group is copied.
 #[derive(Default)]
 struct Sources {
-    found: BTreeMap<GroupId, NodeId>,
+    found: BTreeMap<GroupId, ServerId>,
     /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has answered.
     unavailable: BTreeMap<GroupId, RefusalReason>,
 }
@@ -155,7 +156,7 @@ impl Sources {
         awaited.next().map(|(group, reason)| (*group, *reason))
     }
 
-    fn on(&self, server: NodeId) -> Vec<GroupId> {
+    fn on(&self, server: ServerId) -> Vec<GroupId> {
         self.found.iter().filter(|(_, source)| **source == server).map(|(group, _)| *group).collect()
     }
 }
@@ -172,7 +173,7 @@ impl Backups {
     }
 
     /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
-    async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<NodeId>) -> Sources {
+    async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<ServerId>) -> Sources {
         let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
         let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.metadata.server);
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
@@ -209,14 +210,14 @@ impl Backups {
         sources
     }
 
-    fn is_placed_on(&self, group: GroupId, server: NodeId) -> bool {
+    fn is_placed_on(&self, group: GroupId, server: ServerId) -> bool {
         let metadata = self.metadata.snapshot();
         let placement = metadata.groups.group(group);
         placement.is_none_or(|placement| placement.replica_on(server).is_some())
     }
 
     /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.
-    fn cut(&self, sources: &mut Sources, servers: &BTreeSet<NodeId>) -> Result<Cut, String> {
+    fn cut(&self, sources: &mut Sources, servers: &BTreeSet<ServerId>) -> Result<Cut, String> {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
@@ -240,7 +241,7 @@ impl Backups {
     }
 
     /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
-    async fn pause_servers(&self, servers: &BTreeSet<NodeId>, time: Duration) -> BTreeMap<GroupId, u64> {
+    async fn pause_servers(&self, servers: &BTreeSet<ServerId>, time: Duration) -> BTreeMap<GroupId, u64> {
         let request = rpc::Pause(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         let replies = self.peers.call_all(servers.iter().copied(), request, PAUSE_MAX * 3 / 4).await;
         let mut committed = BTreeMap::new();
@@ -255,7 +256,7 @@ impl Backups {
     async fn update_sources(
         &self,
         sources: &mut Sources,
-        servers: &BTreeSet<NodeId>,
+        servers: &BTreeSet<ServerId>,
         committed: &BTreeMap<GroupId, u64>,
     ) -> Result<(), String> {
         if timeout(PAUSE_MAX, self.metadata.sync()).await != Some(true) {
@@ -266,7 +267,8 @@ impl Backups {
         sources.unavailable.retain(|group, _| groups.remove(group));
         // A new group that has no entry yet is left out. A program that starts it in the restored cluster creates it again.
         let has_no_entry = |group: &GroupId| {
-            let is_asked = |server: &NodeId| servers.contains(server) || !self.is_placed_on(*group, *server);
+            let is_asked =
+                |server: &ServerId| servers.contains(server) || !self.is_placed_on(*group, *server);
             committed.get(group).is_none_or(|index| *index == 0) && self.servers().iter().all(is_asked)
         };
         groups.retain(|group| !has_no_entry(group));
@@ -293,7 +295,7 @@ impl Backups {
     }
 
     /// Returns the ids of all servers.
-    fn servers(&self) -> BTreeSet<NodeId> {
+    fn servers(&self) -> BTreeSet<ServerId> {
         self.metadata.latest_addresses().into_keys().collect()
     }
 
@@ -301,7 +303,7 @@ impl Backups {
     fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
         let own = self.metadata.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
-        let begin = |server: &NodeId| {
+        let begin = |server: &ServerId| {
             self.peers.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
         };
         let mut remote =

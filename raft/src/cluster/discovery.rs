@@ -14,10 +14,10 @@ use super::{
     reconciler::{pause, tick},
 };
 use crate::{
-    NodeId,
     admin::{rpc, rpc::Rpc as _},
     client::ConnectionPool,
     env,
+    metadata::ServerId,
     protocol::{AnnounceReply, Rejection, Response},
     replica::MetadataCache,
     task::any,
@@ -65,7 +65,7 @@ impl Discovery {
         let (listed, connected) = (self.metadata.listed_addresses(), transport.connected_peers());
         self.metadata.has_leader()
             && listed == self.metadata.addresses()
-            && listed.keys().all(|node| *node == self.metadata.server || connected.contains(node))
+            && listed.keys().all(|node| *node == self.metadata.server || connected.contains(&node.node_id()))
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn discover(
 /// so it learns that here.
 pub(crate) fn serve_announce(
     metadata: &MetadataCache,
-    server: NodeId,
+    server: ServerId,
     address: &str,
 ) -> Result<AnnounceReply, Rejection> {
     if metadata.snapshot().members.was_removed(server) {

@@ -5,10 +5,9 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use super::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT, retry};
 use crate::{
     admin::{AdminError, BlockedOn, refused},
-    consensus::NodeId,
     env::Instant,
     group::GroupId,
-    metadata::{GroupReply, MetadataCommand, MetadataReply},
+    metadata::{GroupReply, MetadataCommand, MetadataReply, ServerId},
     node::{Outcome, RefusalReason},
     protocol::{Rejection, Reply},
     replica::{MetadataCache, Replica},
@@ -117,8 +116,8 @@ impl MetadataStore {
     /// Turns a refusal of the placement table into an error for an operator.
     pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
         let name = |server| {
-            let address = self.address_of(NodeId(server));
-            format!("n{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
+            let address = self.address_of(server);
+            format!("{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
         };
         Err(AdminError::Refused(match reply {
             GroupReply::Done | GroupReply::Is(_) => return Ok(()),
@@ -147,7 +146,7 @@ impl MetadataStore {
 
     /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is found too, so
     /// that its removal can be repeated.
-    pub(crate) fn server_named(&self, server: &str) -> Result<NodeId, AdminError> {
+    pub(crate) fn server_named(&self, server: &str) -> Result<ServerId, AdminError> {
         // The table may still list another server at the address, which has moved.
         let addresses = self.addresses();
         let by_address = addresses
@@ -192,7 +191,7 @@ impl MetadataStore {
         }
     }
 
-    pub(crate) async fn find_server(&self, server: &str) -> Result<NodeId, Rejection> {
+    pub(crate) async fn find_server(&self, server: &str) -> Result<ServerId, Rejection> {
         self.require_leader()?;
         if timeout(LOOKUP_TIMEOUT, self.sync()).await != Some(true) {
             return Err(RefusalReason::NoLeader.into());
@@ -219,8 +218,8 @@ fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>,
 }
 
 /// Parses the id of a server, such as `n3`. No address looks like that, because it has no port.
-fn parse_id(server: &str) -> Option<NodeId> {
-    server.strip_prefix('n')?.parse().ok().map(NodeId)
+fn parse_id(server: &str) -> Option<ServerId> {
+    server.strip_prefix('n')?.parse().ok().map(ServerId)
 }
 
 #[cfg(test)]

@@ -8,10 +8,10 @@ use std::{
 
 use super::PROBE_TIMEOUT;
 use crate::{
-    NodeId,
     admin::{Admin, ClusterStatus, LocalServer, rpc::Rpc},
     client::{ClusterPin, Connection, ConnectionPool, RpcError},
-    group::{GroupId, server_of},
+    group::GroupId,
+    metadata::ServerId,
     protocol::{GroupRequest, Request, Response},
     replica::MetadataCache,
     task::{join_all, timeout},
@@ -58,56 +58,56 @@ impl Peers {
         self.pool.close();
     }
 
-    /// Sends a request to the server on which `node` runs, and waits at most for `limit`.
+    /// Sends a request to `server`, and waits at most for `limit`.
     pub(super) async fn send(
         &self,
-        node: NodeId,
+        server: ServerId,
         request: impl Into<Request>,
         limit: Duration,
     ) -> Result<Response, RpcError> {
-        match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server_of(node)) {
+        match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server) {
             Some(local) => timeout(limit, local.serve(request.into())).await.ok_or(RpcError::NoResponse),
-            None => self.connection_to(node).call(&request.into(), limit).await,
+            None => self.connection_to(server).call(&request.into(), limit).await,
         }
     }
 
     /// Like [`send`](Self::send), for a request that returns a value.
     pub(super) async fn call<R: Rpc>(
         &self,
-        node: NodeId,
+        server: ServerId,
         request: R,
         limit: Duration,
     ) -> Result<R::Reply, RpcError> {
-        R::decode(self.send(node, request, limit).await?)
+        R::decode(self.send(server, request, limit).await?)
     }
 
-    /// Calls the servers of these nodes at the same time. Returns the replies of those that give one.
+    /// Calls these servers at the same time. Returns the replies of those that give one.
     pub(super) async fn call_all<R: Rpc>(
         &self,
-        nodes: impl Iterator<Item = NodeId>,
+        servers: impl Iterator<Item = ServerId>,
         request: R,
         limit: Duration,
-    ) -> BTreeMap<NodeId, R::Reply> {
-        let call = async |node| Some((node, self.call(node, request.clone(), limit).await.ok()?));
-        join_all(nodes.map(&call)).await.into_iter().flatten().collect()
+    ) -> BTreeMap<ServerId, R::Reply> {
+        let call = async |server| Some((server, self.call(server, request.clone(), limit).await.ok()?));
+        join_all(servers.map(&call)).await.into_iter().flatten().collect()
     }
 
-    /// Returns the connection to the server on which `node` runs. It fails if no address is known.
-    pub(super) fn connection_to(&self, node: NodeId) -> Arc<Connection> {
-        self.pool.to_node(server_of(node), &self.metadata.address_of(node).unwrap_or_default())
+    /// Returns the connection to `server`. It fails if no address is known.
+    pub(super) fn connection_to(&self, server: ServerId) -> Arc<Connection> {
+        self.pool.to_node(server, &self.metadata.address_of(server).unwrap_or_default())
     }
 
-    /// Returns whether the server of `node` responds, and runs a replica of the group.
-    pub(super) async fn is_running(&self, group: GroupId, node: NodeId) -> bool {
-        let response = self.send(node, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
+    /// Returns whether `server` responds, and runs a replica of the group.
+    pub(super) async fn is_running(&self, group: GroupId, server: ServerId) -> bool {
+        let response = self.send(server, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
         matches!(response, Ok(Response::Topology(topology)) if topology.has_replica)
     }
 
     /// Returns those of these servers that are running.
     pub(super) async fn running_servers(
         &self,
-        servers: impl IntoIterator<Item = NodeId>,
-    ) -> BTreeSet<NodeId> {
+        servers: impl IntoIterator<Item = ServerId>,
+    ) -> BTreeSet<ServerId> {
         let probe =
             |server| async move { self.is_running(GroupId::METADATA, server).await.then_some(server) };
         join_all(servers.into_iter().map(probe)).await.into_iter().flatten().collect()

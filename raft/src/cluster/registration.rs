@@ -13,7 +13,7 @@ use crate::{
     env,
     group::GroupId,
     health::{Conditions, event},
-    metadata::{MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember},
+    metadata::{MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId},
     node::RefusalReason,
     protocol::Rejection,
     task::timeout,
@@ -91,7 +91,7 @@ impl Registrar {
         match self.metadata.result_of(outcome)?.map_err(Rejection::Failed)?[..] {
             [MetadataReply::Members(MemberReply::Registered { node })] => Ok(self.member_info(node)),
             [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::Failed(format!(
-                "n{by} is already listed at its address. If n{by} is this server, and its data are lost, start it with \
+                "{by} is already listed at its address. If {by} is this server, and its data are lost, start it with \
                 `take_over`; if it is another server, use another address for this one"
             ))),
             [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(Rejection::Removed),
@@ -119,7 +119,7 @@ impl Registrar {
     }
 
     /// Returns the information with which the server that was registered as `node` starts.
-    fn member_info(&self, node: u64) -> MemberInfo {
+    fn member_info(&self, node: ServerId) -> MemberInfo {
         let addresses = self.metadata.latest_addresses();
         let skipped = self.metadata.snapshot().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());
         MemberInfo {

@@ -14,8 +14,8 @@ use crate::{
     admin::{AdminError, BlockedOn, refused, rpc, rpc::Rpc as _},
     consensus::NodeId,
     env,
-    group::{GroupId, server_of},
-    metadata::{GroupChange, MetadataCommand, Placement, Skip},
+    group::GroupId,
+    metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
     protocol::{Rejection, Response},
     replica::Replicas,
@@ -71,7 +71,8 @@ impl Skipper {
         round: Option<u64>,
     ) -> Result<Vec<NodeId>, AdminError> {
         let ask = async |node| {
-            (node, self.peers.send(node, rpc::PromiseSkip(group, index, round), PROBE_TIMEOUT).await)
+            let request = rpc::PromiseSkip(group, index, round);
+            (node, self.peers.send(ServerId::of(node), request, PROBE_TIMEOUT).await)
         };
         let (mut members, mut waiting) = (Vec::new(), Vec::new());
         for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
@@ -81,7 +82,7 @@ impl Skipper {
                 }
                 Ok(Response::Failed(reason)) => return refused(reason),
                 Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
-                _ => waiting.push((node, format!("{} does not answer", server_of(node)))),
+                _ => waiting.push((node, format!("{} does not answer", ServerId::of(node)))),
             }
         }
         let has_left = |node: &NodeId| placement.leaving.contains(node) && !members.contains(node);
@@ -201,9 +202,13 @@ impl Skipper {
                 continue;
             };
             let voters = replica.node.status().core.membership.voters;
-            let others = voters.nodes().filter(|node| *node != replica.id());
-            let statuses = self.peers.call_all(others, rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
-            let further = statuses.into_iter().map(|(node, status)| (status.applied, node)).max();
+            let others = || voters.nodes().filter(|node| *node != replica.id());
+            let statuses = self
+                .peers
+                .call_all(others().map(ServerId::of), rpc::GetReplicaStatus(group), PROBE_TIMEOUT)
+                .await;
+            let further =
+                others().filter_map(|node| Some((statuses.get(&ServerId::of(node))?.applied, node))).max();
             if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
                 timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
             }

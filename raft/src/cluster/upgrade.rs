@@ -23,9 +23,9 @@ use crate::{
     admin::rpc,
     consensus::NodeId,
     env,
-    group::{GroupId, server_of},
+    group::GroupId,
     health::{Conditions, Kind},
-    metadata::{MemberChange, MetadataCommand},
+    metadata::{MemberChange, MetadataCommand, ServerId},
     protocol::VersionSupport,
     replica::Replicas,
     sessions::SystemCommand,
@@ -98,13 +98,13 @@ impl Upgrader {
         let (versions, groups) = (&self.replicas.versions, self.outdated_groups());
         let known = versions.support(&groups).into_iter().map(|support| support.known);
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
-        let mut servers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        let mut servers: BTreeMap<ServerId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
             // This includes servers that are joining, because they have already checked whether their programs are new
             // enough.
             let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
             for node in desired.all() {
-                servers.entry(server_of(node)).or_default().push(group);
+                servers.entry(ServerId::of(node)).or_default().push(group);
             }
         }
         let mut blocker = None;
@@ -139,8 +139,7 @@ impl Upgrader {
             let is_new =
                 self.metadata.snapshot().members.get(node).is_some_and(|own| own.versions != versions);
             if is_new && self.metadata.has_synced() && self.metadata.has_leader() {
-                let command =
-                    MetadataCommand::Members(MemberChange::ReportVersions { node: node.0, versions });
+                let command = MetadataCommand::Members(MemberChange::ReportVersions { node, versions });
                 timeout(RESPONSE_TIMEOUT, self.metadata.propose(&[command])).await;
             }
             tick().await;
@@ -156,11 +155,11 @@ pub(super) async fn check_version(
     peers: &Peers,
     group: GroupId,
     members: &[NodeId],
-    server: NodeId,
+    server: ServerId,
 ) -> Result<(), String> {
     let mut needed = 1;
     for member in members {
-        let support = versions_on(peers, server_of(*member), &[group]).await;
+        let support = versions_on(peers, ServerId::of(*member), &[group]).await;
         needed = needed.max(support.map_or(1, |support| support[0].needed));
     }
     match versions_on(peers, server, &[group]).await.map(|support| support[0].known) {
@@ -173,7 +172,7 @@ pub(super) async fn check_version(
 }
 
 /// Returns the versions of each of these groups on a server, or `None` if it does not respond.
-async fn versions_on(peers: &Peers, server: NodeId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
+async fn versions_on(peers: &Peers, server: ServerId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
     let versions = peers.call(server, rpc::GetVersions(groups.to_vec()), PROBE_TIMEOUT).await.ok()?;
     (versions.len() == groups.len()).then_some(versions)
 }

@@ -17,6 +17,7 @@ use crate::{
     admin::Comparison,
     env::sync::Mutex,
     group::{GroupId, server_of},
+    metadata::ServerId,
     metrics::Encoder,
     protocol::Rejection,
     replica::Replicas,
@@ -142,12 +143,13 @@ impl Verifier {
         let Some(replica) = self.replicas.running(group) else { return };
         let index = self.replicas.digests.of(group).last().map_or(0, |digest| digest.index);
         let Some(admin) = self.peers.admin(PROBE_TIMEOUT) else { return };
-        let address = |node| (server_of(node), self.metadata.address_of(node).unwrap_or_default());
+        let address =
+            |node| (server_of(node), self.metadata.address_of(ServerId::of(node)).unwrap_or_default());
         let addresses = BTreeMap::from_iter(replica.node.status().core.membership.members().map(address));
         let replicas = admin.replicas(addresses.clone(), group).await;
         let comparison =
             admin.compare(group, &self.metadata.name_of(group), index, replicas, &addresses).await;
-        let (own, mut results) = (self.metadata.server, self.results.lock());
+        let (own, mut results) = (self.metadata.server.node_id(), self.results.lock());
         // The replica may have left meanwhile.
         if self.replicas.get(group).is_some() {
             results.record(group, own, &comparison);

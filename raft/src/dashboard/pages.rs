@@ -97,8 +97,9 @@ impl Pages {
     fn view_json(&mut self) -> Bytes {
         self.view_json.take_if(|(since, _)| since.elapsed() >= FRESH);
         let (_, view_json) = self.view_json.get_or_insert_with(|| {
-            let json = serde_json::to_vec(&View::of(self.metadata.server, &self.reporter, &self.history))
-                .unwrap_or_default();
+            let json =
+                serde_json::to_vec(&View::of(self.metadata.server.node_id(), &self.reporter, &self.history))
+                    .unwrap_or_default();
             (Instant::now(), json.into())
         });
         view_json.clone()

@@ -37,7 +37,7 @@ use crate::{
     group::GroupId,
     log::{DiskLog, DiskOptions, DiskStorage, FileSystem, OpenMode},
     logging,
-    metadata::{ForceNewCluster, InitialMember, InitialMembers, MemberInfo, MetadataCommand},
+    metadata::{ForceNewCluster, InitialMember, InitialMembers, MemberInfo, MetadataCommand, ServerId},
     sessions::{SessionCommand, SystemCommand, SystemState},
 };
 
@@ -122,7 +122,8 @@ impl RestoredCluster {
     /// `identity`. Groups that were not added are removed, except that the main group begins again.
     pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
         let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
-        let Predecessor { cluster: predecessor, free_node: node } = self.predecessor;
+        let Predecessor { cluster: predecessor, free_node } = self.predecessor;
+        let node = ServerId(free_node);
         if !self.groups.contains_key(&GroupId::MAIN) {
             let empty = initial_snapshot(SystemState::new(0, 1), None);
             self.add_group(GroupId::MAIN, EntryId::new(1, 1), empty)?;
@@ -139,7 +140,7 @@ impl RestoredCluster {
             replica.append(vec![Entry::command(id, command)])?;
         }
         let member = InitialMember { address: String::new(), dir_id, created_ms: clock_ms };
-        let info = MemberInfo::of_initial_member(InitialMembers::single(NodeId(node), member), dir_id);
+        let info = MemberInfo::of_initial_member(InitialMembers::single(node, member), dir_id);
         let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
         let (files, failed) = (&*file_system(), RecoveryError::io("write to", &self.path));
         // The states outside the log must be durable before the file that makes the directory usable.

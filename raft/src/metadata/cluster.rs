@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    ServerId,
     initial_members::InitialMembers,
     members::{MemberChange, MemberReply, MemberTable},
     placement::{GroupChange, GroupReply, PlacementTable},
@@ -39,7 +40,7 @@ pub(crate) struct ForceNewCluster {
     /// The id of the old cluster.
     pub(crate) predecessor: u64,
     /// The node id of the first server.
-    pub(crate) node: u64,
+    pub(crate) node: ServerId,
     /// The random number that identifies its data directory.
     pub(crate) dir_id: u64,
     /// The time of the command in milliseconds since 1970. The epochs of new groups begin with it.

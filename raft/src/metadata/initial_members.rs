@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    consensus::{Membership, NodeId},
-    util::codec,
-};
+use super::ServerId;
+use crate::{consensus::Membership, util::codec};
 
 /// One of the servers with which a cluster begins.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -42,7 +40,7 @@ impl InitialMembers {
     }
 
     /// Returns the only member of a restored cluster, which has the id `node`.
-    pub(crate) fn single(node: NodeId, member: InitialMember) -> Self {
+    pub(crate) fn single(node: ServerId, member: InitialMember) -> Self {
         Self { first_node: node.0, members: vec![member] }
     }
 
@@ -55,8 +53,8 @@ impl InitialMembers {
     }
 
     /// Returns the members with their node ids.
-    pub(crate) fn nodes(&self) -> impl Iterator<Item = (NodeId, &InitialMember)> {
-        (0..).map(|offset| NodeId(self.first_node.saturating_add(offset))).zip(&self.members)
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = (ServerId, &InitialMember)> {
+        (0..).map(|offset| ServerId(self.first_node.saturating_add(offset))).zip(&self.members)
     }
 
     /// Returns the addresses of the members, in ascending order.
@@ -66,7 +64,7 @@ impl InitialMembers {
 
     /// Returns the membership with which the metadata and the main group begin.
     pub(crate) fn membership(&self) -> Membership {
-        Membership::of_voters(self.nodes().map(|(node, _)| node))
+        Membership::of_voters(self.nodes().map(|(node, _)| node.node_id()))
     }
 
     /// Returns the epoch with which the main group's fencing tokens begin: the time at which the cluster was created.
@@ -75,7 +73,7 @@ impl InitialMembers {
     }
 
     /// Returns the node id of the server with this directory id.
-    pub(crate) fn node_of(&self, dir_id: u64) -> Option<NodeId> {
+    pub(crate) fn node_of(&self, dir_id: u64) -> Option<ServerId> {
         self.nodes().find(|(_, member)| member.dir_id == dir_id).map(|(node, _)| node)
     }
 
@@ -88,10 +86,10 @@ impl InitialMembers {
 /// The information with which a server starts as a member of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberInfo {
-    pub(crate) node: u64,
+    pub(crate) node: ServerId,
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
-    pub(crate) addresses: BTreeMap<NodeId, String>,
+    pub(crate) addresses: BTreeMap<ServerId, String>,
     /// The commands of the main group that were skipped before this server joined. Its replica starts before it has the metadata.
     pub(crate) skipped: BTreeSet<u64>,
 }
@@ -100,12 +98,8 @@ impl MemberInfo {
     /// Returns the information for the initial member with this directory id.
     pub(crate) fn of_initial_member(initial_members: InitialMembers, dir_id: u64) -> Self {
         let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.clone()));
-        let node = initial_members.node_of(dir_id).map_or(0, |node| node.0);
+        let node = initial_members.node_of(dir_id).unwrap_or_default();
         Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
-    }
-
-    pub(crate) fn node(&self) -> NodeId {
-        NodeId(self.node)
     }
 
     pub(crate) fn cluster(&self) -> u64 {

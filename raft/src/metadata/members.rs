@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    ServerId,
     initial_members::{InitialMember, InitialMembers},
     placement::PlacementTargets,
 };
-use crate::consensus::NodeId;
 
 /// All servers of a cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -17,9 +17,9 @@ pub(crate) struct MemberTable {
     /// The node id of the next new server. Ids are never used again.
     next: u64,
     /// The servers by their node ids.
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<ServerId, Member>,
     /// The node ids of the removed servers by their directory ids. If such a server returns, the others answer that it was removed.
-    removed: BTreeMap<u64, u64>,
+    removed: BTreeMap<u64, ServerId>,
 }
 
 /// A server in the table.
@@ -37,7 +37,7 @@ pub(crate) struct Member {
     /// Whether its data are lost, and a new server has taken its place.
     pub(crate) is_lost: bool,
     /// The server that leaves when this one has joined.
-    pub(crate) replaces: Option<u64>,
+    pub(crate) replaces: Option<ServerId>,
     /// The latest versions that its program has reported to support, by the names of the states' types. Version 1 is left out.
     pub(crate) versions: BTreeMap<String, u32>,
 }
@@ -75,24 +75,24 @@ pub(crate) enum MemberChange {
     Register(NewMember),
     /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the one that it
     /// replaces.
-    MarkConverged { node: u64, generation: u64 },
+    MarkConverged { node: ServerId, generation: u64 },
     /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
     /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
-    Decommission { node: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
+    Decommission { node: ServerId, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
     /// Deletes this node from the table, after it was removed from Raft's membership.
-    Remove(u64),
+    Remove(ServerId),
     /// Begins to remove this node, unless it has joined meanwhile.
-    CancelJoin(u64),
+    CancelJoin(ServerId),
     /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its role when it
     /// has caught up.
-    Replace { old: u64, new: u64 },
+    Replace { old: ServerId, new: ServerId },
     /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the command that
     /// arrives late does not undo a later change.
-    Promote { node: u64, generation: u64 },
+    Promote { node: ServerId, generation: u64 },
     /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Decommission`](Self::Decommission).
-    Demote { node: u64, generation: u64, voters: BTreeSet<u64>, down: BTreeSet<u64> },
+    Demote { node: ServerId, generation: u64, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
     /// Records the [versions](Member::versions) that the program of this node supports.
-    ReportVersions { node: u64, versions: BTreeMap<String, u32> },
+    ReportVersions { node: ServerId, versions: BTreeMap<String, u32> },
 }
 
 /// The result of a [`MemberChange`].
@@ -101,11 +101,11 @@ pub(crate) enum MemberReply {
     /// The change has been made, by this command or by an earlier one.
     Done,
     /// The server is listed with this node id.
-    Registered { node: u64 },
+    Registered { node: ServerId },
     /// The server with this node id is listed at the address.
-    AddressTaken { by: u64 },
+    AddressTaken { by: ServerId },
     /// The server with this directory id was removed from the cluster.
-    WasRemoved { node: u64 },
+    WasRemoved { node: ServerId },
     /// No server has this node id. For a change of its role, the server may also be joining or leaving.
     NotListed,
     /// The server cannot be removed or demoted, because it is the last voter.
@@ -149,52 +149,52 @@ impl Member {
 impl MemberTable {
     /// Returns the table with which a cluster begins.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
-        let voter = |(node, member): (NodeId, &InitialMember)| {
-            (node.0, Member::new(member.address.clone(), member.dir_id, MemberState::Active))
+        let voter = |(node, member): (ServerId, &InitialMember)| {
+            (node, Member::new(member.address.clone(), member.dir_id, MemberState::Active))
         };
         let members: BTreeMap<_, _> = initial.nodes().map(voter).collect();
-        let next = members.keys().next_back().map_or(1, |last| last.saturating_add(1));
+        let next = members.keys().next_back().map_or(1, |last| last.0.saturating_add(1));
         Self { next, members, removed: BTreeMap::new() }
     }
 
     /// Returns all servers in the order of their node ids.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Member)> {
-        self.members.iter().map(|(node, member)| (NodeId(*node), member))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ServerId, &Member)> {
+        self.members.iter().map(|(node, member)| (*node, member))
     }
 
     /// Returns the server with this node id.
-    pub(crate) fn get(&self, node: NodeId) -> Option<&Member> {
-        self.members.get(&node.0)
+    pub(crate) fn get(&self, node: ServerId) -> Option<&Member> {
+        self.members.get(&node)
     }
 
     /// Returns the node at `address`.
-    pub(crate) fn node_at(&self, address: &str) -> Option<NodeId> {
+    pub(crate) fn node_at(&self, address: &str) -> Option<ServerId> {
         let found = self.iter().find(|(_, member)| !address.is_empty() && member.address == address);
         found.map(|(node, _)| node)
     }
 
     /// Returns the server whose directory has this id.
-    pub(crate) fn node_of(&self, dir_id: u64) -> Option<NodeId> {
+    pub(crate) fn node_of(&self, dir_id: u64) -> Option<ServerId> {
         self.matching(move |member| member.dir_id == dir_id).next()
     }
 
     /// Returns the servers for which `condition` is true.
-    pub(crate) fn matching(&self, condition: impl Fn(&Member) -> bool) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn matching(&self, condition: impl Fn(&Member) -> bool) -> impl Iterator<Item = ServerId> {
         self.iter().filter(move |(_, member)| condition(member)).map(|(node, _)| node)
     }
 
     /// Returns the servers that are in this state.
-    pub(crate) fn in_state(&self, state: MemberState) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn in_state(&self, state: MemberState) -> impl Iterator<Item = ServerId> {
         self.matching(move |member| member.state == state)
     }
 
     /// Returns the node ids of the voters that are not being removed or demoted.
-    pub(crate) fn voters(&self) -> BTreeSet<u64> {
-        self.matching(Member::is_voter).map(|node| node.0).collect()
+    pub(crate) fn voters(&self) -> BTreeSet<ServerId> {
+        self.matching(Member::is_voter).collect()
     }
 
     /// Returns the servers that should be learners for good, including those that are joining or being demoted.
-    pub(crate) fn learners(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn learners(&self) -> impl Iterator<Item = ServerId> {
         self.matching(|member| member.is_learner && member.state != MemberState::Leaving)
     }
 
@@ -206,17 +206,17 @@ impl MemberTable {
         PlacementTargets {
             voters: self.voters(),
             joining: joining.map(|(node, member)| (*node, member.replaces)).collect(),
-            learners: learners.map(|node| node.0).collect(),
+            learners: learners.collect(),
         }
     }
 
     /// Returns the nodes that were removed.
-    pub(crate) fn removed(&self) -> impl Iterator<Item = NodeId> {
-        self.removed.values().copied().map(NodeId)
+    pub(crate) fn removed(&self) -> impl Iterator<Item = ServerId> {
+        self.removed.values().copied()
     }
 
     /// Returns whether the node was removed.
-    pub(crate) fn was_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn was_removed(&self, node: ServerId) -> bool {
         self.removed().any(|removed| removed == node)
     }
 
@@ -262,13 +262,13 @@ impl MemberTable {
 
     /// Prepares the table for a restored cluster, whose only server has this node id and this directory id. Marks the servers of
     /// the old cluster as removed.
-    pub(super) fn force_new_cluster(&mut self, node: u64, dir_id: u64) {
+    pub(super) fn force_new_cluster(&mut self, node: ServerId, dir_id: u64) {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.dir_id, node)));
         // The server gets its address when it is started.
         let member = Member::new(String::new(), dir_id, MemberState::Active);
         self.members.insert(node, member);
-        self.next = self.next.max(node.saturating_add(1));
+        self.next = self.next.max(node.0.saturating_add(1));
     }
 
     /// Returns the next free node id. No server ever had this id or a greater one.
@@ -283,7 +283,7 @@ impl MemberTable {
         }
         // A server that is already listed has its own data, so it replaces no other one.
         let known = self.node_of(dir_id);
-        if let Some(NodeId(by)) = self.node_at(&address).filter(|_| known.is_none()) {
+        if let Some(by) = self.node_at(&address).filter(|_| known.is_none()) {
             let may_take = takes_over && self.can_leave(by);
             let Some(old) = self.members.get_mut(&by).filter(|_| may_take) else {
                 return MemberReply::AddressTaken { by };
@@ -296,15 +296,15 @@ impl MemberTable {
         for other in self.members.values_mut().filter(|other| other.address == address) {
             other.address.clear();
         }
-        let node = known.map_or(self.next, |node| node.0);
-        self.next = self.next.max(node.saturating_add(1));
+        let node = known.unwrap_or(ServerId(self.next));
+        self.next = self.next.max(node.0.saturating_add(1));
         let new = Member { is_learner, ..Member::new(String::new(), dir_id, MemberState::Joining) };
         let member = self.members.entry(node).or_insert(new);
         (member.address, member.is_lost) = (address, false);
         MemberReply::Registered { node }
     }
 
-    fn mark_converged(&mut self, node: u64, generation: u64) -> MemberReply {
+    fn mark_converged(&mut self, node: ServerId, generation: u64) -> MemberReply {
         let Some(member) = self.members.get_mut(&node) else { return MemberReply::NotListed };
         if member.state != MemberState::Leaving && member.generation == generation {
             member.state = MemberState::Active;
@@ -315,7 +315,7 @@ impl MemberTable {
         MemberReply::Done
     }
 
-    fn change_role(&mut self, node: u64, generation: u64, is_learner: bool) -> MemberReply {
+    fn change_role(&mut self, node: ServerId, generation: u64, is_learner: bool) -> MemberReply {
         match self.members.get(&node).map(|member| (member.state, member.generation)) {
             Some((MemberState::Active | MemberState::Changing, current)) if current == generation => {}
             Some((MemberState::Active | MemberState::Changing, _)) => return MemberReply::Done,
@@ -333,8 +333,8 @@ impl MemberTable {
         MemberReply::Done
     }
 
-    fn decommission(&mut self, node: u64) -> MemberReply {
-        if self.was_removed(NodeId(node)) {
+    fn decommission(&mut self, node: ServerId) -> MemberReply {
+        if self.was_removed(node) {
             return MemberReply::Done;
         }
         let can_leave = self.can_leave(node);
@@ -347,7 +347,7 @@ impl MemberTable {
     }
 
     /// Returns whether another voter remains if `node` is removed or demoted.
-    fn can_leave(&self, node: u64) -> bool {
+    fn can_leave(&self, node: ServerId) -> bool {
         self.members.iter().any(|(other, member)| *other != node && member.is_voter())
     }
 }

@@ -10,10 +10,12 @@ mod cluster;
 mod initial_members;
 mod members;
 mod placement;
+mod server_id;
 
 pub(crate) use self::{
     cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
     initial_members::{InitialMember, InitialMembers, MemberInfo},
     members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement, Skip},
+    server_id::ServerId,
 };

@@ -23,10 +23,10 @@ use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::group::Placement;
-use super::cluster::ForceNewCluster;
+use super::{ServerId, cluster::ForceNewCluster};
 use crate::{
     consensus::NodeId,
-    group::{GroupId, replica_on, server_of},
+    group::{GroupId, replica_on},
 };
 
 /// All groups of a cluster except that of the metadata.
@@ -47,7 +47,7 @@ pub(crate) struct PlacementTable {
     converging: RedBlackTreeSetSync<GroupId>,
     /// The number of replicas on each server.
     #[serde(skip)]
-    loads: BTreeMap<u64, usize>,
+    loads: BTreeMap<ServerId, usize>,
 }
 
 /// The part of the table that snapshots contain. The other fields are computed from it.
@@ -63,11 +63,11 @@ struct StoredTable {
 pub(crate) enum GroupChange {
     /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses the servers.
     /// The group begins with the latest version of `state_type` that all its servers have reported.
-    Create { name: String, servers: Vec<u64>, clock_ms: u64, state_type: String },
+    Create { name: String, servers: Vec<ServerId>, clock_ms: u64, state_type: String },
     /// Removes the group with this id.
     Remove(GroupId),
     /// Moves a replica from `old` to `new`.
-    Replace { group: GroupId, old: u64, new: u64 },
+    Replace { group: GroupId, old: ServerId, new: ServerId },
     /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader sends this.
     MarkConverged { group: GroupId, generation: u64 },
     /// Skips a command, unless the round or the members of the group have changed.
@@ -98,11 +98,11 @@ pub(crate) enum GroupReply {
     /// There is no such group. It may have been removed.
     NoGroup,
     /// No voter of the cluster has this node id.
-    NoServer(u64),
+    NoServer(ServerId),
     /// The group has no voter on this server.
-    NoReplica(u64),
+    NoReplica(ServerId),
     /// The group already has a replica on this server.
-    HasReplica(u64),
+    HasReplica(ServerId),
     /// No id is left.
     Full,
 }
@@ -111,11 +111,11 @@ pub(crate) enum GroupReply {
 #[derive(PartialEq, Eq, Default)]
 pub(crate) struct PlacementTargets {
     /// The voters that are not being removed. Only these get voters of groups.
-    pub(crate) voters: BTreeSet<u64>,
+    pub(crate) voters: BTreeSet<ServerId>,
     /// The servers that will be voters when they have caught up, each with the one that it replaces.
-    pub(crate) joining: BTreeMap<u64, Option<u64>>,
+    pub(crate) joining: BTreeMap<ServerId, Option<ServerId>>,
     /// The servers that have a learner of every group.
-    pub(crate) learners: BTreeSet<u64>,
+    pub(crate) learners: BTreeSet<ServerId>,
 }
 
 /// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
@@ -167,11 +167,11 @@ impl PlacementTable {
     }
 
     /// Returns the latest replica of the group that has left this server. `None` if there was none.
-    pub(crate) fn last_replica_on(&self, group: GroupId, server: NodeId) -> Option<NodeId> {
+    pub(crate) fn last_replica_on(&self, group: GroupId, server: ServerId) -> Option<NodeId> {
         match self.group(group) {
             Some(placement) => placement.last_departed(server),
             // After a group was removed, none of its replicas may start again.
-            None => self.was_removed(group).then(|| replica_on(server, u32::MAX)),
+            None => self.was_removed(group).then(|| replica_on(server.node_id(), u32::MAX)),
         }
     }
 
@@ -181,14 +181,14 @@ impl PlacementTable {
     }
 
     /// Returns whether a group has a replica on the server, or needs one there until its members have changed.
-    pub(crate) fn has_replicas_on(&self, server: NodeId) -> bool {
-        self.loads.contains_key(&server.0)
+    pub(crate) fn has_replicas_on(&self, server: ServerId) -> bool {
+        self.loads.contains_key(&server)
     }
 
     /// Describes the groups that have replicas on the server, or need them until their members have changed. `None` if
     /// there are none.
-    pub(crate) fn removal_blocker(&self, server: NodeId) -> Option<String> {
-        let count = self.loads.get(&server.0)?;
+    pub(crate) fn removal_blocker(&self, server: ServerId) -> Option<String> {
+        let count = self.loads.get(&server)?;
         let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
         Some(format!("{server} still has replicas ({count}). {}", first.describe_move()))
     }
@@ -199,7 +199,7 @@ impl PlacementTable {
         &mut self,
         change: GroupChange,
         servers: &PlacementTargets,
-        version_on: impl Fn(NodeId, &str) -> Option<u32>,
+        version_on: impl Fn(ServerId, &str) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
         match change {
             GroupChange::Create { name, servers: on, clock_ms, state_type } => {
@@ -237,10 +237,10 @@ impl PlacementTable {
     fn create(
         &mut self,
         name: String,
-        on: &[u64],
+        on: &[ServerId],
         clock_ms: u64,
         servers: &PlacementTargets,
-        version_on: impl Fn(NodeId) -> Option<u32>,
+        version_on: impl Fn(ServerId) -> Option<u32>,
     ) -> (GroupReply, Option<GroupId>) {
         if let Some(group) = self.find(&name) {
             return (GroupReply::Is(group), None);
@@ -253,17 +253,24 @@ impl PlacementTable {
         self.fill(&mut placement, &servers.voters, &BTreeSet::new());
         servers.learners.iter().for_each(|server| placement.add_learner(*server));
         placement.begin();
-        placement.version = placement.replicas().map(server_of).map(version_on).min().flatten().unwrap_or(1);
+        placement.version =
+            placement.replicas().map(ServerId::of).map(version_on).min().flatten().unwrap_or(1);
         (self.last, self.epoch) = (last, placement.epoch);
         self.put(GroupId(last), placement);
         (GroupReply::Is(GroupId(last)), Some(GroupId(last)))
     }
 
-    fn replace(&mut self, group: GroupId, old: u64, new: u64, servers: &BTreeSet<u64>) -> GroupReply {
+    fn replace(
+        &mut self,
+        group: GroupId,
+        old: ServerId,
+        new: ServerId,
+        servers: &BTreeSet<ServerId>,
+    ) -> GroupReply {
         let Some(placement) = self.groups.get(&group) else { return GroupReply::NoGroup };
         match (placement.has_voter_on(old), placement.has_voter_on(new)) {
             // An earlier command has already done it.
-            (false, true) if placement.has_had_replica_on(NodeId(old)) => return GroupReply::Done,
+            (false, true) if placement.has_had_replica_on(old) => return GroupReply::Done,
             (false, _) => return GroupReply::NoReplica(old),
             (true, true) => return GroupReply::HasReplica(new),
             (true, false) if !servers.contains(&new) => return GroupReply::NoServer(new),
@@ -279,7 +286,7 @@ impl PlacementTable {
     /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are not
     /// voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
     /// other choice. Returns the groups that have changed.
-    pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<u64>) -> Vec<GroupId> {
+    pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<ServerId>) -> Vec<GroupId> {
         let (PlacementTargets { voters, joining, learners }, mut changed) = (servers, Vec::new());
         for group in self.groups.keys().copied().collect::<Vec<_>>() {
             let Some(mut placement) = self.take(group) else { continue };
@@ -288,7 +295,7 @@ impl PlacementTable {
             self.fill(&mut placement, voters, down);
             let will_grow = placement.members.len() < placement.replica_count(voters.len() + joining.len());
             let is_needed =
-                |old: Option<u64>| will_grow || old.is_some_and(|old| placement.has_voter_on(old));
+                |old: Option<ServerId>| will_grow || old.is_some_and(|old| placement.has_voter_on(old));
             let joining = joining.iter().filter(|(_, old)| is_needed(**old)).map(|(new, _)| new);
             let needed: Vec<_> = joining.chain(learners).copied().collect();
             placement.remove_learners(|server| {
@@ -324,10 +331,10 @@ impl PlacementTable {
 
     /// Adds voters until the group has enough. Prefers servers that are not `down`, then those that have the state already,
     /// and then those with the fewest replicas.
-    fn fill(&self, placement: &mut Placement, servers: &BTreeSet<u64>, down: &BTreeSet<u64>) {
+    fn fill(&self, placement: &mut Placement, servers: &BTreeSet<ServerId>, down: &BTreeSet<ServerId>) {
         while placement.members.len() < placement.replica_count(servers.len()) {
             let free = servers.iter().copied().filter(|server| !placement.has_voter_on(*server));
-            let cost = |server: &u64| {
+            let cost = |server: &ServerId| {
                 let load = self.loads.get(server).copied().unwrap_or_default();
                 (down.contains(server), !placement.has_learner_on(*server), load)
             };
@@ -344,7 +351,7 @@ impl PlacementTable {
         let was_converging = self.converging.remove_mut(&group);
         debug_assert_ne!(was_converging, placement.is_converged, "the index of converging groups is wrong");
         for node in placement.replicas() {
-            let server = server_of(node).0;
+            let server = ServerId::of(node);
             let load = self.loads.remove(&server).unwrap_or_default();
             debug_assert!(load > 0, "each replica is counted in the load of its server");
             if load > 1 {
@@ -360,7 +367,7 @@ impl PlacementTable {
             self.converging.insert_mut(group);
         }
         for node in placement.replicas() {
-            *self.loads.entry(server_of(node).0).or_default() += 1;
+            *self.loads.entry(ServerId::of(node)).or_default() += 1;
         }
         debug_assert!(!self.groups.contains_key(&group), "a placement is taken out before it is changed");
         self.groups.insert_mut(group, placement);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeId, group::GroupId};
+use crate::{group::GroupId, metadata::ServerId};
 
 /// A request that needs the role of an admin. Each names the type of the [value](super::Response::Value) that answers it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -13,7 +13,7 @@ pub(crate) enum AdminRequest {
     ReplicaStatus(GroupId),
     /// Returns a `GroupStatus` for each group with a greater id than `after`, at most a thousand.
     Groups { after: GroupId },
-    /// Returns the `NodeId` of the server with this address or this id, such as `n3`.
+    /// Returns the `ServerId` of the server with this address or this id, such as `n3`.
     FindServer(String),
     /// Has the replica add an entry to the log at which all replicas compute their digests. Returns its index.
     Digest(GroupId),
@@ -30,22 +30,22 @@ pub(crate) enum AdminRequest {
 /// Servers and groups are given by their ids, because another one could get the same address or name before a repetition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminCommand {
-    RemoveServer(NodeId),
+    RemoveServer(ServerId),
     /// Lets the server `new` take the place of `old`, and removes that one.
     ReplaceServer {
-        old: NodeId,
-        new: NodeId,
+        old: ServerId,
+        new: ServerId,
     },
     /// Transfers the leadership of a group to its replica on this server.
     TransferLeader {
         group: GroupId,
-        to: NodeId,
+        to: ServerId,
     },
     /// Moves a replica of a named group from one server to another.
     MoveReplica {
         group: GroupId,
-        old: NodeId,
-        new: NodeId,
+        old: ServerId,
+        new: ServerId,
     },
     /// Removes a named group, and deletes its state.
     RemoveGroup(GroupId),
@@ -54,8 +54,8 @@ pub(crate) enum AdminCommand {
     /// Replaces the state of a group's replica on `server` with that of the replica on the server `from`.
     Rebuild {
         group: GroupId,
-        server: NodeId,
-        from: NodeId,
+        server: ServerId,
+        from: ServerId,
     },
     /// Skips the command at which a group's state has failed.
     Skip {
@@ -63,9 +63,9 @@ pub(crate) enum AdminCommand {
         index: u64,
     },
     /// Makes this learner a voter.
-    Promote(NodeId),
+    Promote(ServerId),
     /// Makes this voter a learner.
-    Demote(NodeId),
+    Demote(ServerId),
 }
 
 /// What a replica has made of the `Digest` entry at `index`.

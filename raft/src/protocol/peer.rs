@@ -9,7 +9,7 @@ use crate::{
     NodeId,
     group::GroupId,
     log::internals::LogSummary,
-    metadata::{InitialMember, InitialMembers, NewMember},
+    metadata::{InitialMember, InitialMembers, NewMember, ServerId},
 };
 
 /// A request that needs the role of a server. Each names the type of the [value](super::Response::Value) that answers it.
@@ -21,7 +21,7 @@ pub(crate) enum PeerRequest {
     /// Registers the sender in the table of members. Returns its `MemberInfo`.
     Join { new_member: NewMember, clock_ms: u64 },
     /// Tells the address of `server`, the sender. Returns [`AnnounceReply`], unless the sender was [removed](super::Response::Removed).
-    Announce { server: NodeId, address: String },
+    Announce { server: ServerId, address: String },
     /// Returns the [`VersionSupport`] for each of these groups.
     Versions(Vec<GroupId>),
     /// A request from a server that has no replica of the group. It is not forwarded again.
@@ -64,11 +64,11 @@ pub(crate) struct ReplicaProgress {
 }
 
 /// The id of a server, and the addresses that it knows of all servers, including its own.
-pub(crate) type AnnounceReply = (NodeId, BTreeMap<NodeId, String>);
+pub(crate) type AnnounceReply = (ServerId, BTreeMap<ServerId, String>);
 
 /// The id of a server, what it has of each group (`None` if its replica was removed), and the servers whose data are lost and
 /// whose places new ones have taken.
-pub(crate) type LogSummaries = (NodeId, Vec<Option<ReplicaSummary>>, Vec<NodeId>);
+pub(crate) type LogSummaries = (ServerId, Vec<Option<ReplicaSummary>>, Vec<ServerId>);
 
 /// What a server has of one group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -144,7 +144,7 @@ impl DataDirReport {
         }
         let (server, log, damage) = match MetaFile::new(file_system(), directory.join("identity")).read() {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
-                let (cluster, node) = (info.initial_members.cluster(), info.node());
+                let (cluster, node) = (info.initial_members.cluster(), info.node.node_id());
                 let initial_members = info.initial_members;
                 (Some(ServerIdentity { cluster, node, dir_id, initial_members }), log, None)
             }

@@ -13,7 +13,7 @@ use crate::{
     consensus::{EntryId, LogIndex, Membership, NodeId},
     data_dir::RecoveryError,
     group::GroupId,
-    metadata::ClusterMetadata,
+    metadata::{ClusterMetadata, ServerId},
 };
 
 /// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known. The
@@ -209,7 +209,7 @@ impl<'a> Survivors<'a> {
     fn of(group: GroupId, reports: &'a [DataDirReport], metadata: &ClusterMetadata) -> Self {
         // Ignore replicas that have left the group, because they may have missed all later entries.
         let has_left = |replica: NodeId| {
-            let last_left = metadata.groups.last_replica_on(group, group.server_of(replica));
+            let last_left = metadata.groups.last_replica_on(group, ServerId::of(replica));
             last_left.is_some_and(|left| left >= replica)
         };
         let replicas = reports.iter().enumerate().filter_map(|(from, report)| {
@@ -249,7 +249,12 @@ impl<'a> Survivors<'a> {
             }
             Some(_) => BTreeSet::new(),
             // Any server may have been the only voter.
-            None => metadata.members.matching(|_| true).filter(|server| !is_known(*server)).collect(),
+            None => metadata
+                .members
+                .matching(|_| true)
+                .map(ServerId::node_id)
+                .filter(|server| !is_known(*server))
+                .collect(),
         };
         let is_unreadable = |server: &NodeId| {
             let mut reports = self.reports.iter().filter(|report| report.node() == Some(*server));

@@ -20,8 +20,10 @@ use std::{
 use crate::{
     consensus::{Membership, NodeId, WriteSnapshotFn},
     env::sync::Mutex,
-    group::{GroupId, describe_group, server_of},
-    metadata::{ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply},
+    group::{GroupId, describe_group},
+    metadata::{
+        ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply, ServerId,
+    },
     node::{BoxError, Outcome, Refusal, UnknownCommand},
     protocol::Rejection,
     sessions::{Reply, SystemState},
@@ -32,20 +34,20 @@ use crate::{
 
 /// Receives what the metadata say about other nodes. This is the transport, except in tests.
 pub(crate) trait PeerAddresses: Send + Sync {
-    fn set_peer(&self, node: NodeId, address: &str);
+    fn set_peer(&self, node: ServerId, address: &str);
     /// Refuses messages from a node that was removed from the cluster.
-    fn refuse_peer(&self, node: NodeId);
+    fn refuse_peer(&self, node: ServerId);
     /// Records that this cluster was restored from `cluster`, whose servers are told so when they connect.
     fn add_predecessor(&self, cluster: u64);
 }
 
 impl PeerAddresses for TcpTransport {
-    fn set_peer(&self, node: NodeId, address: &str) {
-        self.set_peer(node, address);
+    fn set_peer(&self, node: ServerId, address: &str) {
+        self.set_peer(node.node_id(), address);
     }
 
-    fn refuse_peer(&self, node: NodeId) {
-        self.refuse_peer(node);
+    fn refuse_peer(&self, node: ServerId) {
+        self.refuse_peer(node.node_id());
     }
 
     fn add_predecessor(&self, cluster: u64) {
@@ -67,7 +69,7 @@ pub(crate) struct ReplicaSpec {
 /// The metadata of the cluster, which their replica changes.
 pub(crate) struct MetadataCache {
     /// The id of this server.
-    pub(crate) server: NodeId,
+    pub(crate) server: ServerId,
     pub(crate) initial_members: InitialMembers,
     metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
@@ -76,9 +78,9 @@ pub(crate) struct MetadataCache {
     /// those of the new cluster, whose servers may all have been replaced.
     has_synced: AtomicBool,
     /// An address is empty if another server has taken it. No other lock is taken while this one is held.
-    book: Mutex<BTreeMap<NodeId, String>>,
+    book: Mutex<BTreeMap<ServerId, String>>,
     /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
-    announced: Mutex<BTreeSet<NodeId>>,
+    announced: Mutex<BTreeSet<ServerId>>,
     /// `None` for a server that is alone and does not listen for others.
     peers: Option<Arc<dyn PeerAddresses>>,
 }
@@ -115,12 +117,12 @@ impl MetadataCache {
     /// Returns the cache of the server at `address`, before it has applied anything.
     pub(crate) fn new(info: &MemberInfo, address: &str, peers: Option<Arc<dyn PeerAddresses>>) -> Self {
         let cache = Self {
-            server: info.node(),
+            server: info.node,
             initial_members: info.initial_members.clone(),
             metadata: Mutex::new(Arc::new(ClusterMetadata::new(&info.initial_members))),
             changed: Mutex::default(),
             has_synced: AtomicBool::new(false),
-            book: Mutex::new([(info.node(), address.to_owned())].into()),
+            book: Mutex::new([(info.node, address.to_owned())].into()),
             announced: Mutex::default(),
             peers,
         };
@@ -151,7 +153,7 @@ impl MetadataCache {
             let (initial_members, system) =
                 (self.initial_members.membership(), SystemState::new(self.initial_members.epoch(), 1));
             return (!has_left).then_some(ReplicaSpec {
-                node: self.server,
+                node: self.server.node_id(),
                 initial_members,
                 system,
                 campaigns_first: false,
@@ -178,7 +180,7 @@ impl MetadataCache {
             Outcome::Applied(result) => Ok(result),
             Outcome::Refused(Refusal { reason, leader }) => Err(Rejection::Refused {
                 reason,
-                redirect: leader.and_then(|leader| self.address_of(leader)),
+                redirect: leader.and_then(|leader| self.address_of(ServerId::of(leader))),
             }),
             Outcome::Unknown(_) => Err(Rejection::Unknown),
         }
@@ -230,7 +232,7 @@ impl MetadataCache {
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
     ///
     /// A wrong address only delays messages, because the handshake checks the identity of the server that answers there.
-    pub(crate) fn on_announce(&self, node: NodeId, address: &str) {
+    pub(crate) fn on_announce(&self, node: ServerId, address: &str) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
         let mut announced = self.announced.lock();
         if !address.is_empty()
@@ -243,7 +245,7 @@ impl MetadataCache {
     }
 
     /// Two servers cannot have the same address, and this one is certain of its own.
-    fn set_address(&self, node: NodeId, address: &str) {
+    fn set_address(&self, node: ServerId, address: &str) {
         let mut book = self.book.lock();
         if node == self.server || book.get(&self.server).is_some_and(|own| own == address) {
             book.entry(node).or_default();
@@ -257,7 +259,7 @@ impl MetadataCache {
 
     /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may have no address
     /// in the table yet, but may have announced one to the transport, which must stay.
-    fn set_peer(&self, node: NodeId, address: &str) {
+    fn set_peer(&self, node: ServerId, address: &str) {
         if let Some(peers) = self.peers.as_ref().filter(|_| !address.is_empty()) {
             peers.set_peer(node, address);
         }
@@ -289,26 +291,30 @@ impl MetadataCache {
     }
 
     /// Returns the address of each server in the table. It is empty if the server has none.
-    pub(crate) fn listed_addresses(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn listed_addresses(&self) -> BTreeMap<ServerId, String> {
         self.snapshot().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
     }
 
     /// Returns the [best address](Self::address_of) of each server in the table.
-    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn addresses(&self) -> BTreeMap<ServerId, String> {
         let nodes = self.listed_addresses().into_keys();
         nodes.map(|node| (node, self.address_of(node).unwrap_or_default())).collect()
     }
 
     /// Returns the address book. Unlike the table, it is never older than the start of this server.
-    pub(crate) fn latest_addresses(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn latest_addresses(&self) -> BTreeMap<ServerId, String> {
         self.book.lock().clone()
     }
 
-    /// Returns the best address of the server on which this node runs. The node can belong to any group. The address is
-    /// empty if none is known.
-    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
-        let in_book = self.book.lock().get(&server_of(node)).cloned();
-        in_book.or_else(|| self.snapshot().members.get(server_of(node)).map(|member| member.address.clone()))
+    /// Returns the [latest addresses](Self::latest_addresses) for a status or a manifest.
+    pub(crate) fn public_addresses(&self) -> BTreeMap<NodeId, String> {
+        self.latest_addresses().into_iter().map(|(server, address)| (server.node_id(), address)).collect()
+    }
+
+    /// Returns the best address of a server. The address is empty if none is known.
+    pub(crate) fn address_of(&self, node: ServerId) -> Option<String> {
+        let in_book = self.book.lock().get(&node).cloned();
+        in_book.or_else(|| self.snapshot().members.get(node).map(|member| member.address.clone()))
     }
 }
 
@@ -319,19 +325,19 @@ mod tests {
 
     /// The addresses that the transport has received.
     #[derive(Default)]
-    struct Addresses(Mutex<BTreeMap<NodeId, String>>);
+    struct Addresses(Mutex<BTreeMap<ServerId, String>>);
 
     impl PeerAddresses for Addresses {
-        fn set_peer(&self, node: NodeId, address: &str) {
+        fn set_peer(&self, node: ServerId, address: &str) {
             self.0.lock().insert(node, address.to_owned());
         }
-        fn refuse_peer(&self, _: NodeId) {}
+        fn refuse_peer(&self, _: ServerId) {}
         fn add_predecessor(&self, _: u64) {}
     }
 
     impl Addresses {
         fn of_second(&self) -> String {
-            self.0.lock()[&NodeId(2)].clone()
+            self.0.lock()[&ServerId(2)].clone()
         }
     }
 
@@ -341,7 +347,7 @@ mod tests {
             |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
         let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
         let mut info = MemberInfo::of_initial_member(initial, 1);
-        info.addresses.insert(NodeId(2), stored.to_owned());
+        info.addresses.insert(ServerId(2), stored.to_owned());
         let peers = Arc::new(Addresses::default());
         (MetadataCache::new(&info, "a:1", Some(Arc::clone(&peers) as _)), peers)
     }
@@ -370,7 +376,7 @@ mod tests {
     fn announced_address_is_kept_until_the_table_has_a_newer_one() {
         let (cache, peers) = start("b:1");
         // It says so when it connects.
-        peers.set_peer(NodeId(2), "b:2");
+        peers.set_peer(ServerId(2), "b:2");
         cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
     }
@@ -389,20 +395,20 @@ mod tests {
     #[test]
     fn announced_address_beats_an_older_table_and_is_ignored_after_removal() {
         let (cache, peers) = start("b:1");
-        cache.on_announce(NodeId(2), "b:2");
+        cache.on_announce(ServerId(2), "b:2");
         // This is the address of this server.
-        cache.on_announce(NodeId(2), "a:1");
+        cache.on_announce(ServerId(2), "a:1");
         move_second(&cache, "b:0");
         cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
         assert_eq!(
             cache.latest_addresses(),
-            [(NodeId(1), "a:1".to_owned()), (NodeId(2), "b:2".to_owned())].into()
+            [(ServerId(1), "a:1".to_owned()), (ServerId(2), "b:2".to_owned())].into()
         );
         move_second(&cache, "b:3");
-        assert_eq!((peers.of_second(), cache.address_of(NodeId(2)).unwrap()), ("b:3".into(), "b:3".into()));
-        cache.apply(MetadataCommand::Members(MemberChange::Remove(2)));
-        cache.on_announce(NodeId(2), "b:4");
+        assert_eq!((peers.of_second(), cache.address_of(ServerId(2)).unwrap()), ("b:3".into(), "b:3".into()));
+        cache.apply(MetadataCommand::Members(MemberChange::Remove(ServerId(2))));
+        cache.on_announce(ServerId(2), "b:4");
         assert_eq!(peers.of_second(), "b:3");
     }
 
@@ -411,9 +417,9 @@ mod tests {
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {
         let (cache, _) = start("b:2");
-        assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:2");
+        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:2");
         move_second(&cache, "b:3");
         cache.mark_synced();
-        assert_eq!(cache.latest_addresses()[&NodeId(2)], "b:3");
+        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:3");
     }
 }

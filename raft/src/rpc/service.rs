@@ -16,7 +16,6 @@ use super::{
     requests::{NextStep, Service},
 };
 use crate::{
-    NodeId,
     admin::{LocalServer, rpc, rpc::Rpc as _},
     backup::{CopyError, Manifest},
     client::{ConnectionPool, Forwarder},
@@ -28,6 +27,7 @@ use crate::{
     env,
     group::GroupId,
     health::{Conditions, Kind},
+    metadata::ServerId,
     node::{Outcome, internals::Completion},
     protocol::{AdminRequest, BootstrapState, GroupRequest, PeerRequest, Rejection, Request, Response},
     replica::Replicas,
@@ -172,7 +172,7 @@ pub(crate) struct Dispatcher {
 }
 
 impl LocalServer for Dispatcher {
-    fn id(&self) -> NodeId {
+    fn id(&self) -> ServerId {
         self.metadata.server
     }
 

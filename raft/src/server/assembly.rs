@@ -283,7 +283,7 @@ impl StartingServer {
     /// The server can do without this file. It shows whether another server has lost its data, but such a server never
     /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
-        let (cluster, node) = (self.info.cluster(), self.info.node());
+        let (cluster, node) = (self.info.cluster(), self.info.node.node_id());
         let identity = Identity { cluster, node, incarnation: self.directory.identity().dir_id };
         let bind =
             || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);

@@ -15,7 +15,7 @@ use crate::{
     log::{DamagedEntries, internals::LogSummary},
     metadata::{
         ClusterMetadata, ForceNewCluster, GroupChange, GroupReply, InitialMember, InitialMembers,
-        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, Skip,
+        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId, Skip,
     },
     node::{Consistency, RefusalReason},
     protocol::{
@@ -56,25 +56,25 @@ fn new_member() -> NewMember {
 
 fn member_info() -> MemberInfo {
     MemberInfo {
-        node: 4,
+        node: ServerId(4),
         initial_members: initial_members(),
-        addresses: [(NodeId(1), address(1)), (NodeId(4), address(4))].into(),
+        addresses: [(ServerId(1), address(1)), (ServerId(4), address(4))].into(),
         skipped: [300].into(),
     }
 }
 
 fn operations() -> Vec<AdminCommand> {
     vec![
-        AdminCommand::RemoveServer(NodeId(2)),
-        AdminCommand::ReplaceServer { old: NodeId(2), new: NodeId(4) },
-        AdminCommand::TransferLeader { group: GROUP, to: NodeId(1) },
-        AdminCommand::MoveReplica { group: GROUP, old: NodeId(2), new: NodeId(4) },
+        AdminCommand::RemoveServer(ServerId(2)),
+        AdminCommand::ReplaceServer { old: ServerId(2), new: ServerId(4) },
+        AdminCommand::TransferLeader { group: GROUP, to: ServerId(1) },
+        AdminCommand::MoveReplica { group: GROUP, old: ServerId(2), new: ServerId(4) },
         AdminCommand::RemoveGroup(GROUP),
         AdminCommand::BalanceLeaders,
-        AdminCommand::Rebuild { group: GROUP, server: NodeId(3), from: NodeId(1) },
+        AdminCommand::Rebuild { group: GROUP, server: ServerId(3), from: ServerId(1) },
         AdminCommand::Skip { group: GROUP, index: 300 },
-        AdminCommand::Promote(NodeId(4)),
-        AdminCommand::Demote(NodeId(2)),
+        AdminCommand::Promote(ServerId(4)),
+        AdminCommand::Demote(ServerId(2)),
     ]
 }
 
@@ -124,7 +124,7 @@ fn peer_requests() -> Vec<PeerRequest> {
         PeerRequest::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         PeerRequest::Versions(vec![GROUP]),
         PeerRequest::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
-        PeerRequest::Announce { server: NodeId(1), address: address(1) },
+        PeerRequest::Announce { server: ServerId(1), address: address(1) },
         PeerRequest::Summaries(vec![GROUP]),
         PeerRequest::Entries { group: GROUP, first: 300, last: 301 },
         PeerRequest::State { group: GROUP, at_least: 300, is_chosen: true },
@@ -154,9 +154,9 @@ fn peer_requests() -> Vec<PeerRequest> {
 fn metadata_replies() -> Vec<MetadataReply> {
     let of_members = [
         MemberReply::Done,
-        MemberReply::Registered { node: 4 },
-        MemberReply::AddressTaken { by: 4 },
-        MemberReply::WasRemoved { node: 4 },
+        MemberReply::Registered { node: ServerId(4) },
+        MemberReply::AddressTaken { by: ServerId(4) },
+        MemberReply::WasRemoved { node: ServerId(4) },
         MemberReply::NotListed,
         MemberReply::LastVoter,
         MemberReply::VotersChanged,
@@ -165,9 +165,9 @@ fn metadata_replies() -> Vec<MetadataReply> {
         GroupReply::Done,
         GroupReply::Is(GROUP),
         GroupReply::NoGroup,
-        GroupReply::NoServer(4),
-        GroupReply::NoReplica(4),
-        GroupReply::HasReplica(4),
+        GroupReply::NoServer(ServerId(4)),
+        GroupReply::NoReplica(ServerId(4)),
+        GroupReply::HasReplica(ServerId(4)),
         GroupReply::Full,
     ];
     let mut replies = vec![MetadataReply::Done];
@@ -252,7 +252,7 @@ fn responses() -> Vec<Response> {
         Response::Removed,
         Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
         Response::of(&member_info()),
-        Response::of(&(NodeId(1), [None, Some(replica_summary())], [NodeId(3)])),
+        Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
         Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: 300 })]),
     ];
@@ -286,14 +286,14 @@ fn identities() -> Vec<IdentityFile> {
 fn create(name: &str) -> GroupChange {
     GroupChange::Create {
         name: name.to_owned(),
-        servers: vec![1, 2],
+        servers: vec![ServerId(1), ServerId(2)],
         clock_ms: CLOCK_MS,
         state_type: "Shop".to_owned(),
     }
 }
 
 fn report_versions(node: u64) -> MemberChange {
-    MemberChange::ReportVersions { node, versions: [("Shop".to_owned(), 2)].into() }
+    MemberChange::ReportVersions { node: ServerId(node), versions: [("Shop".to_owned(), 2)].into() }
 }
 
 fn skip(group: GroupId, generation: u64) -> GroupChange {
@@ -303,19 +303,28 @@ fn skip(group: GroupId, generation: u64) -> GroupChange {
 fn metadata_commands() -> Vec<MetadataCommand> {
     let of_members = [
         MemberChange::Register(new_member()),
-        MemberChange::MarkConverged { node: 4, generation: 0 },
-        MemberChange::Decommission { node: 2, voters: [1, 2, 3].into(), down: [3].into() },
-        MemberChange::Remove(2),
-        MemberChange::CancelJoin(4),
-        MemberChange::Replace { old: 2, new: 4 },
-        MemberChange::Promote { node: 4, generation: 0 },
-        MemberChange::Demote { node: 2, generation: 0, voters: [1, 2, 3].into(), down: [3].into() },
+        MemberChange::MarkConverged { node: ServerId(4), generation: 0 },
+        MemberChange::Decommission {
+            node: ServerId(2),
+            voters: [1, 2, 3].map(ServerId).into(),
+            down: [3].map(ServerId).into(),
+        },
+        MemberChange::Remove(ServerId(2)),
+        MemberChange::CancelJoin(ServerId(4)),
+        MemberChange::Replace { old: ServerId(2), new: ServerId(4) },
+        MemberChange::Promote { node: ServerId(4), generation: 0 },
+        MemberChange::Demote {
+            node: ServerId(2),
+            generation: 0,
+            voters: [1, 2, 3].map(ServerId).into(),
+            down: [3].map(ServerId).into(),
+        },
         report_versions(4),
     ];
     let of_groups = [
         create("orders"),
         GroupChange::Remove(GROUP),
-        GroupChange::Replace { group: GROUP, old: 1, new: 4 },
+        GroupChange::Replace { group: GROUP, old: ServerId(1), new: ServerId(4) },
         GroupChange::MarkConverged { group: GROUP, generation: 2 },
         skip(GROUP, 2),
         GroupChange::EndSkipRound { group: GROUP, round: 1 },
@@ -323,7 +332,7 @@ fn metadata_commands() -> Vec<MetadataCommand> {
     let groups = vec![(GroupId(2), GROUP)];
     let mut commands = vec![MetadataCommand::ForceNewCluster(ForceNewCluster {
         predecessor: 7,
-        node: 4,
+        node: ServerId(4),
         dir_id: 1004,
         clock_ms: CLOCK_MS,
         groups,
@@ -380,7 +389,7 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     let joins = MemberChange::Register(NewMember::new(&address(3), 1003));
     for change in [
         joins,
-        MemberChange::MarkConverged { node: 3, generation: 0 },
+        MemberChange::MarkConverged { node: ServerId(3), generation: 0 },
         report_versions(1),
         report_versions(2),
     ] {
@@ -389,10 +398,10 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     for change in [
         create("orders"),
         create("payments"),
-        GroupChange::Replace { group: GroupId(2), old: 1, new: 3 },
+        GroupChange::Replace { group: GroupId(2), old: ServerId(1), new: ServerId(3) },
         GroupChange::MarkConverged { group: GroupId(2), generation: 4 },
         skip(GroupId(2), 4),
-        GroupChange::Replace { group: GroupId(3), old: 1, new: 3 },
+        GroupChange::Replace { group: GroupId(3), old: ServerId(1), new: ServerId(3) },
     ] {
         cluster.apply(MetadataCommand::Groups(change));
     }

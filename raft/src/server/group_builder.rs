@@ -164,7 +164,7 @@ impl GroupBuilder {
             let servers = self
                 .on
                 .iter()
-                .map(|server| self.metadata.server_named(server).map(|id| id.0))
+                .map(|server| self.metadata.server_named(server))
                 .collect::<Result<Vec<_>, _>>()?;
             let create = |name: &&String| {
                 let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());

@@ -136,7 +136,11 @@ impl<R: State> Server<R> {
     /// taken it.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeId, String)> {
-        self.metadata.listed_addresses().into_iter().collect()
+        self.metadata
+            .listed_addresses()
+            .into_iter()
+            .map(|(server, address)| (server.node_id(), address))
+            .collect()
     }
 
     /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as this server knows

@@ -50,7 +50,7 @@ impl Settings {
             Stage::Removed => Err(ServerError::Removed),
             Stage::New | Stage::Prepared(_) => {
                 let info = self.create_or_join(directory, address)?;
-                let (node, servers) = (info.node(), info.addresses.len());
+                let (node, servers) = (info.node, info.addresses.len());
                 if info.initial_members.node_of(directory.identity().dir_id).is_some() {
                     info!(self.logger, # "membership", "created a cluster; this server is {node} of {servers}");
                 } else {
@@ -89,7 +89,7 @@ impl Settings {
         let data = self.directory.display();
         let plan = match (&directory.identity().stage, &self.mode) {
             (Stage::Member { info, .. }, _) => {
-                let node = info.node();
+                let node = info.node;
                 info!(self.logger, # "start", "starting the server{at} with the data in {data}: it is {node} of its cluster");
                 return;
             }

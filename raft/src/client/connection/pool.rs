@@ -20,11 +20,11 @@ use super::{
     stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
 use crate::{
-    consensus::NodeId,
     env::{
         sync::{Mutex, MutexGuard},
         thread,
     },
+    metadata::ServerId,
     node::{
         Outcome, RefusalReason, Ticket,
         internals::{Completion, ConnectError, ServerConnection, Socket},
@@ -42,7 +42,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An address, and the node that a connection expects there.
-type Endpoint = (String, Option<NodeId>);
+type Endpoint = (String, Option<ServerId>);
 
 /// One connection to each server, and the addresses of the servers.
 pub(crate) struct ConnectionPool {
@@ -71,7 +71,7 @@ struct Dialer {
 pub(crate) struct Connection {
     pub(crate) address: String,
     /// The server that must be at the address, or `None` if any will do.
-    node: Option<NodeId>,
+    node: Option<ServerId>,
     dialer: Arc<Dialer>,
     next_id: AtomicU64,
     state: Mutex<ConnectionState>,
@@ -169,11 +169,11 @@ impl ConnectionPool {
 
     /// Returns a connection that fails unless the server at `address` is `node`. Another server may have got the address,
     /// and its promise or its state must not be taken for that of `node`.
-    pub(crate) fn to_node(&self, node: NodeId, address: &str) -> Arc<Connection> {
+    pub(crate) fn to_node(&self, node: ServerId, address: &str) -> Arc<Connection> {
         self.connection(address, Some(node))
     }
 
-    fn connection(&self, address: &str, node: Option<NodeId>) -> Arc<Connection> {
+    fn connection(&self, address: &str, node: Option<ServerId>) -> Arc<Connection> {
         let new = || {
             let (address, dialer) = (address.to_owned(), Arc::clone(&self.dialer));
             Arc::new(Connection { address, node, dialer, next_id: 0.into(), state: Mutex::default() })
@@ -304,7 +304,7 @@ impl Connection {
     /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
     fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), ConnectError> {
         let (connection, generation) = self.dialer.pin.connect(&self.address, &self.dialer.tcp, timeout)?;
-        match self.node.filter(|node| *node != connection.node) {
+        match self.node.map(ServerId::node_id).filter(|node| *node != connection.node) {
             Some(expected) => Err(ConnectError::other_node(connection.node, expected)),
             None => Ok((connection, generation)),
         }
@@ -391,8 +391,8 @@ mod tests {
                     .call(&crate::protocol::AdminRequest::ServerStatus.into(), WRITE_TIMEOUT),
             )
         };
-        ask(node).unwrap();
-        let error = ask(NodeId(9)).unwrap_err().to_string();
+        ask(ServerId::of(node)).unwrap();
+        let error = ask(ServerId(9)).unwrap_err().to_string();
         assert!(error.contains("n1 is there where n9 was expected"), "{error}");
     }
 }

@@ -9,10 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     admin::{Unhealthy, VoterHealth, rpc},
     cluster::{PROBE_TIMEOUT, Peers},
-    consensus::NodeId,
     env::Instant,
     group::GroupId,
-    metadata::{ClusterMetadata, Member},
+    metadata::{ClusterMetadata, Member, ServerId},
     protocol::ReplicaProgress,
     replica::{GroupConfig, MetadataCache},
 };
@@ -45,7 +44,7 @@ impl CatchUp {
         metadata: &MetadataCache,
         peers: &Peers,
         config: &GroupConfig,
-        server: NodeId,
+        server: ServerId,
     ) -> Option<String> {
         let snapshot = metadata.snapshot();
         let groups = awaited_groups(&snapshot, server);
@@ -61,7 +60,7 @@ impl CatchUp {
                 "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
             ));
         };
-        let statuses = BTreeMap::from([(server, status)]);
+        let statuses = BTreeMap::from([(server.node_id(), status)]);
         let health = VoterHealth::new(&statuses);
         let election_timeout = config.node.tick.saturating_mul(config.raft.election_ticks);
 
@@ -78,7 +77,7 @@ impl CatchUp {
             };
             self.unavailable_since.remove(&group);
             let target = *self.targets.entry(group).or_insert(committed);
-            match health.problem(server, &metadata.name_of(group)) {
+            match health.problem(server.node_id(), &metadata.name_of(group)) {
                 Some(problem) if problem.is_fault() => {
                     // The targets will be out of date when the fault has ended.
                     *self = Self::default();
@@ -105,10 +104,10 @@ impl CatchUp {
 
 /// Returns the groups in which a server must catch up. Nothing depends on a read replica, so it only needs the
 /// metadata.
-fn awaited_groups(metadata: &ClusterMetadata, server: NodeId) -> Vec<GroupId> {
+fn awaited_groups(metadata: &ClusterMetadata, server: ServerId) -> Vec<GroupId> {
     let mut groups = vec![GroupId::METADATA];
     if metadata.members.get(server).is_some_and(Member::awaits_vote) {
-        let own = metadata.groups.groups().filter(|(_, placement)| placement.has_learner_on(server.0));
+        let own = metadata.groups.groups().filter(|(_, placement)| placement.has_learner_on(server));
         groups.extend(own.map(|(group, _)| group));
     }
     groups

@@ -12,10 +12,9 @@ use slog::warn;
 use super::{MembershipController, catch_up::CatchUp};
 use crate::{
     cluster::reconciler::{pause, tick},
-    consensus::NodeId,
     env::Instant,
     group::GroupId,
-    metadata::{MemberChange, MemberState, MetadataCommand},
+    metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
     task::join_all,
 };
 
@@ -48,7 +47,7 @@ impl MembershipController {
         }
     }
 
-    async fn check_join(&self, node: NodeId, joiner: &mut Joiner, timeout: Duration) {
+    async fn check_join(&self, node: ServerId, joiner: &mut Joiner, timeout: Duration) {
         // If a command is lost, it is repeated after the next check.
         let submit = |change| drop(self.metadata.replica.submit(MetadataCommand::Members(change).encode()));
         let Some(member) = self.metadata.snapshot().members.get(node).cloned() else { return };
@@ -61,7 +60,7 @@ impl MembershipController {
                     .await
                     .is_none()
             {
-                submit(MemberChange::MarkConverged { node: node.0, generation: member.generation });
+                submit(MemberChange::MarkConverged { node, generation: member.generation });
             }
         } else if joiner.last_seen.elapsed() >= timeout {
             warn!(
@@ -69,7 +68,7 @@ impl MembershipController {
                 "cancelling the join of {node}, which has not answered for {timeout:.0?}: start it again with an empty \
                  directory"
             );
-            submit(MemberChange::CancelJoin(node.0));
+            submit(MemberChange::CancelJoin(node));
         }
     }
 }

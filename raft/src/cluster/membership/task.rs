@@ -16,8 +16,8 @@ use crate::{
     admin::rpc,
     cluster::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, upgrade::check_version},
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
-    group::{GroupId, server_of},
-    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand},
+    group::GroupId,
+    metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand, ServerId},
     node::Outcome,
     replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
@@ -46,9 +46,9 @@ pub(in crate::cluster) fn desired_members(
     let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
     let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
     Some(DesiredMembers {
-        voters: members.matching(Member::is_voter).collect(),
-        joining: members.matching(Member::awaits_vote).collect(),
-        learners: members.learners().chain(leaving).collect(),
+        voters: members.matching(Member::is_voter).map(ServerId::node_id).collect(),
+        joining: members.matching(Member::awaits_vote).map(ServerId::node_id).collect(),
+        learners: members.learners().chain(leaving).map(ServerId::node_id).collect(),
         kept: Vec::new(),
     })
 }
@@ -64,17 +64,18 @@ fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Members
         return Vec::new();
     }
     // The join of a learner does not end with a change of the membership, so `check_join` completes it.
-    let has_role = |(node, member): &(NodeId, &Member)| match (member.state, member.is_learner) {
-        (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(*node),
-        (MemberState::Changing, true) => membership.learners.contains(node),
+    let has_role = |(node, member): &(ServerId, &Member)| match (member.state, member.is_learner) {
+        (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(node.node_id()),
+        (MemberState::Changing, true) => membership.learners.contains(&node.node_id()),
         _ => false,
     };
     let converged = metadata.members.iter().filter(has_role);
-    let has_left = |node: &NodeId| !membership.contains(*node) && !metadata.groups.has_replicas_on(*node);
+    let has_left =
+        |node: &ServerId| !membership.contains(node.node_id()) && !metadata.groups.has_replicas_on(*node);
     let removed = metadata.members.in_state(MemberState::Leaving).filter(has_left);
     let changes = converged
-        .map(|(node, member)| MemberChange::MarkConverged { node: node.0, generation: member.generation })
-        .chain(removed.map(|node| MemberChange::Remove(node.0)));
+        .map(|(node, member)| MemberChange::MarkConverged { node, generation: member.generation })
+        .chain(removed.map(MemberChange::Remove));
     changes.map(MetadataCommand::Members).collect()
 }
 
@@ -210,10 +211,11 @@ impl<'a> MembershipTask<'a> {
         let lacking = desired
             .wanted()
             .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
-        problems
-            .extend(lacking.map(|node| {
-                format!("its state has failed, so {} may not get a copy of it", server_of(node))
-            }));
+        problems.extend(
+            lacking.map(|node| {
+                format!("its state has failed, so {} may not get a copy of it", ServerId::of(node))
+            }),
+        );
         match desired.without_waiting(membership, &observed).next_step(membership, &observed) {
             step @ Step::Change { .. } => (step, problems),
             Step::Wait | Step::Blocked | Step::Done => (Step::Blocked, problems),
@@ -229,12 +231,12 @@ impl<'a> MembershipTask<'a> {
         catch_up: &mut CatchUp,
     ) -> Result<(NodeId, bool), String> {
         let group = self.replica.group;
-        if !self.peers.is_running(group, node).await {
-            return Err(format!("{} does not answer, or does not run the group", server_of(node)));
+        if !self.peers.is_running(group, ServerId::of(node)).await {
+            return Err(format!("{} does not answer, or does not run the group", ServerId::of(node)));
         }
         // The placement table has chosen the server without knowing its program.
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
-            check_version(self.peers, group, &[self.replica.id()], server_of(node)).await?;
+            check_version(self.peers, group, &[self.replica.id()], ServerId::of(node)).await?;
         }
         Ok((node, has_log && self.has_applied(node, catch_up).await))
     }
@@ -243,9 +245,12 @@ impl<'a> MembershipTask<'a> {
     async fn has_applied(&self, node: NodeId, catch_up: &mut CatchUp) -> bool {
         let group = self.replica.group;
         if group == GroupId::METADATA {
-            return catch_up.blocker(self.metadata, self.peers, self.config, node).await.is_none();
+            return catch_up
+                .blocker(self.metadata, self.peers, self.config, ServerId::of(node))
+                .await
+                .is_none();
         }
-        let status = self.peers.call(node, rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
+        let status = self.peers.call(ServerId::of(node), rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
         let applied = status.ok().map(|status| LogIndex(status.applied));
         self.replica.failed_at().is_some() || applied.as_ref() >= self.targets.get(&node)
     }

@@ -2,26 +2,26 @@
 
 use std::{collections::BTreeMap, mem};
 
-use crate::{NodeId, group::GroupId};
+use crate::{group::GroupId, metadata::ServerId};
 
 /// A group, the server that leads it, and the servers that could lead it.
 pub(super) struct LedGroup {
     pub(super) group: GroupId,
-    pub(super) leader: NodeId,
-    pub(super) servers: Vec<NodeId>,
+    pub(super) leader: ServerId,
+    pub(super) servers: Vec<ServerId>,
 }
 
 /// Returns the groups that should get another leader, and the server that should lead them.
 ///
 /// A group moves to the server that leads the fewest groups, if that leads at least two less than the current leader. This is
 /// repeated until no group moves. So two servers that share a group end up with about the same number.
-pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, NodeId> {
-    let mut counts = BTreeMap::<NodeId, usize>::new();
+pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
+    let mut counts = BTreeMap::<ServerId, usize>::new();
     groups.iter().for_each(|led| *counts.entry(led.leader).or_default() += 1);
     let (mut leaders, mut has_moved) = (groups.iter().map(|led| led.leader).collect::<Vec<_>>(), true);
     while mem::take(&mut has_moved) {
         for (led, leader) in groups.iter().zip(&mut leaders) {
-            let count = |server: &NodeId| counts.get(server).copied().unwrap_or(0);
+            let count = |server: &ServerId| counts.get(server).copied().unwrap_or(0);
             let least = led.servers.iter().copied().min_by_key(count);
             if let Some(least) = least.filter(|least| count(least) + 2 <= count(leader)) {
                 counts.entry(*leader).and_modify(|count| *count -= 1);
@@ -43,8 +43,8 @@ mod tests {
     fn after(groups: &[&[u64]]) -> (Vec<usize>, usize) {
         let led = |(number, servers): (u32, &&[u64])| LedGroup {
             group: GroupId(number),
-            leader: NodeId(servers[0]),
-            servers: servers.iter().copied().map(NodeId).collect(),
+            leader: ServerId(servers[0]),
+            servers: servers.iter().copied().map(ServerId).collect(),
         };
         let groups: Vec<_> = (1..).zip(groups).map(led).collect();
         let moved = balance(&groups);

@@ -12,8 +12,8 @@ use crate::{
     admin::{AdminError, BlockedOn, GroupStatus, Unhealthy, VoterHealth, refused},
     cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members, upgrade::check_version},
     consensus::{NodeId, TransferError},
-    group::{GroupId, server_of},
-    metadata::{GroupChange, GroupReply, Member, MetadataCommand},
+    group::GroupId,
+    metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
     node::{Outcome, RefusalReason},
     protocol::{PeerRequest, Rejection, Response},
     task::block_on,
@@ -39,8 +39,8 @@ impl Operations {
     pub(super) fn move_replica(
         &self,
         group: GroupId,
-        old: u64,
-        new: u64,
+        old: ServerId,
+        new: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if !group.is_named() {
@@ -48,7 +48,7 @@ impl Operations {
         }
         let placement = || self.metadata.snapshot().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
-        block_on(check_version(&self.peers, group, &members, NodeId(new))).map_err(AdminError::Refused)?;
+        block_on(check_version(&self.peers, group, &members, new)).map_err(AdminError::Refused)?;
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
@@ -61,7 +61,7 @@ impl Operations {
     pub(super) fn transfer(
         &self,
         group: GroupId,
-        server: NodeId,
+        server: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         // A new server is a voter of the main group only when its join has ended.
@@ -86,7 +86,7 @@ impl Operations {
     }
 
     /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was healthy a moment ago.
-    fn transfer_leader(&self, group: GroupId, server: NodeId) -> Result<(), AdminError> {
+    fn transfer_leader(&self, group: GroupId, server: ServerId) -> Result<(), AdminError> {
         let mut redirect = None;
         self.metadata.retry(RESPONSE_TIMEOUT, |_| {
             let to = match self.desired_replica(group, server) {
@@ -94,12 +94,12 @@ impl Operations {
                 Err(error) => return Some(Err(error)),
             };
             // A leader refuses commands at the end of an attempt, so make none that cannot succeed.
-            if !block_on(self.peers.is_running(group, to)) {
+            if !block_on(self.peers.is_running(group, server)) {
                 return None;
             }
             // A replica that does not lead names the leader.
             let request = PeerRequest::TransferLeader { group, to };
-            let first = if self.replicas.running(group).is_some() { self.metadata.server } else { to };
+            let first = if self.replicas.running(group).is_some() { self.metadata.server } else { server };
             let response = match redirect.take() {
                 Some::<String>(leader) => {
                     block_on(self.peers.pool.to(&leader).call(&request.into(), RESPONSE_TIMEOUT))
@@ -117,14 +117,14 @@ impl Operations {
     }
 
     /// Returns the replica that the group has on this server, or is about to get there.
-    fn desired_replica(&self, group: GroupId, server: NodeId) -> Result<NodeId, AdminError> {
+    fn desired_replica(&self, group: GroupId, server: ServerId) -> Result<NodeId, AdminError> {
         if self.metadata.snapshot().members.learners().any(|learner| learner == server) {
             return refused(format!("{server} is a read replica, which cannot lead: promote it first"));
         }
         let desired = desired_members(&self.metadata.snapshot(), group);
         let desired = desired.ok_or(GroupReply::NoGroup).and_then(|desired| {
             let missing = if group == GroupId::MAIN { GroupReply::NoServer } else { GroupReply::NoReplica };
-            desired.wanted().find(|node| server_of(*node) == server).ok_or(missing(server.0))
+            desired.wanted().find(|node| ServerId::of(*node) == server).ok_or(missing(server))
         });
         desired.or_else(|reply| self.metadata.check_reply(reply).and(Err(AdminError::Aborted)))
     }
@@ -139,7 +139,7 @@ impl Operations {
             Outcome::Unknown(_) => None,
         };
         // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
-        let redirect = leader.and_then(|leader| self.metadata.address_of(leader));
+        let redirect = leader.and_then(|leader| self.metadata.address_of(ServerId::of(leader)));
         Err(Rejection::Refused { reason: RefusalReason::RefusedByLeader, redirect })
     }
 
@@ -152,7 +152,7 @@ impl Operations {
             (groups, is_complete) = self.groups_to_balance();
             is_complete.then_some(Ok(()))
         });
-        let transfer = |(group, server): &(GroupId, NodeId)| self.transfer_leader(*group, *server);
+        let transfer = |(group, server): &(GroupId, ServerId)| self.transfer_leader(*group, *server);
         match balance(&groups).into_iter().filter(|step| transfer(step).is_err()).count() {
             0 => Ok(()),
             failed => refused(format!(
@@ -173,7 +173,11 @@ impl Operations {
                 problem.is_none()
             });
             match leader.filter(|leader| status.servers.contains_key(leader)) {
-                Some(leader) => led.push(LedGroup { group: id, leader, servers }),
+                Some(leader) => led.push(LedGroup {
+                    group: id,
+                    leader: ServerId::of(leader),
+                    servers: servers.into_iter().map(ServerId::of).collect(),
+                }),
                 None => is_complete = false,
             }
         }

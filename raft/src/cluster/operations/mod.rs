@@ -104,9 +104,7 @@ impl Operations {
             AdminCommand::RemoveServer(server) => self.remove_server(server, blocked_on),
             AdminCommand::ReplaceServer { old, new } => self.replace_server(old, new, blocked_on),
             AdminCommand::TransferLeader { group, to } => self.transfer(group, to, blocked_on),
-            AdminCommand::MoveReplica { group, old, new } => {
-                self.move_replica(group, old.0, new.0, blocked_on)
-            }
+            AdminCommand::MoveReplica { group, old, new } => self.move_replica(group, old, new, blocked_on),
             AdminCommand::RemoveGroup(group) => self.remove_group(group),
             AdminCommand::Skip { group, index } => self.skipper.skip(group, index, blocked_on),
             AdminCommand::BalanceLeaders => self.balance_leaders(),

@@ -6,13 +6,12 @@ use super::Operations;
 use crate::{
     admin::{AdminError, BlockedOn, Unhealthy, VoterHealth},
     cluster::PROBE_TIMEOUT,
-    consensus::NodeId,
-    group::{MAIN_NAME, METADATA_NAME, describe_group, server_of},
-    metadata::{ClusterMetadata, MetadataCommand},
+    group::{MAIN_NAME, METADATA_NAME, describe_group},
+    metadata::{ClusterMetadata, MetadataCommand, ServerId},
 };
 
 /// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
-fn check_failed(consequence: &str, server: NodeId, problem: Unhealthy<'_>) -> AdminError {
+fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> AdminError {
     let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
     let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
     if problem.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
@@ -36,11 +35,11 @@ impl Operations {
 /// Fails with `consequence` unless `server` is healthy in the group with this name.
 pub(super) fn check_healthy(
     health: &VoterHealth<'_>,
-    server: NodeId,
+    server: ServerId,
     group: &str,
     consequence: &str,
 ) -> Result<(), AdminError> {
-    let problem = health.problem(server, group);
+    let problem = health.problem(server.node_id(), group);
     problem.map_or(Ok(()), |problem| Err(check_failed(consequence, server, problem)))
 }
 
@@ -48,27 +47,29 @@ pub(super) fn check_healthy(
 /// server that is not healthy.
 pub(super) fn check_removal(
     health: &VoterHealth<'_>,
-    node: NodeId,
+    node: ServerId,
     before: &ClusterMetadata,
     command: MetadataCommand,
 ) -> Result<(), AdminError> {
     let mut after = before.clone();
     let (_, changed) = after.apply(command);
-    let check_majority = |what: &str, group: &str, voters: BTreeSet<u64>| {
-        health.check(group, &Vec::from_iter(voters.into_iter().map(NodeId))).map_err(|(server, problem)| {
-            let consequence =
-                format!("without {node}, {what} would stop, because too few of the others are healthy");
-            check_failed(&consequence, server, problem)
-        })
+    let check_majority = |what: &str, group: &str, voters: BTreeSet<ServerId>| {
+        health.check(group, &Vec::from_iter(voters.into_iter().map(ServerId::node_id))).map_err(
+            |(server, problem)| {
+                let consequence =
+                    format!("without {node}, {what} would stop, because too few of the others are healthy");
+                check_failed(&consequence, ServerId::of(server), problem)
+            },
+        )
     };
     check_majority("the cluster", MAIN_NAME, after.members.voters())?;
     check_majority("the cluster", METADATA_NAME, after.members.voters())?;
     let placements =
         changed.into_iter().filter_map(|group| before.groups.group(group).zip(after.groups.group(group)));
     for (old, new) in placements.filter(|(old, new)| old.members != new.members) {
-        let (name, servers) = (&new.name, new.members.iter().copied().map(server_of));
-        check_majority(&describe_group(name), name, servers.clone().map(|server| server.0).collect())?;
-        for server in servers.filter(|server| !old.has_voter_on(server.0)) {
+        let (name, servers) = (&new.name, new.members.iter().copied().map(ServerId::of));
+        check_majority(&describe_group(name), name, servers.clone().collect())?;
+        for server in servers.filter(|server| !old.has_voter_on(*server)) {
             let consequence = format!(
                 "the replica of {} on {node} would move to {server}, which is not healthy",
                 describe_group(name)
@@ -85,13 +86,13 @@ pub(super) fn check_removal(
 /// must not keep one from being replaced.
 pub(super) fn check_replacement(
     health: &VoterHealth<'_>,
-    old: NodeId,
-    new: NodeId,
+    old: ServerId,
+    new: ServerId,
     metadata: &ClusterMetadata,
 ) -> Result<(), AdminError> {
-    let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old.0));
+    let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old));
     let names = names.map(|(_, placement)| &placement.name);
-    for name in names.filter(|name| health.problem(old, name).is_none()) {
+    for name in names.filter(|name| health.problem(old.node_id(), name).is_none()) {
         check_healthy(health, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
     }
     Ok(())

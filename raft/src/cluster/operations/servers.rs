@@ -9,12 +9,11 @@ use super::{
 use crate::{
     admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
     cluster::{OPERATION_TIMEOUT, membership::CatchUp},
-    consensus::NodeId,
     group::{MAIN_NAME, METADATA_NAME},
     health::Kind,
     metadata::{
         ClusterMetadata, Member, MemberChange, MemberReply, MemberState, MemberTable, MetadataCommand,
-        MetadataReply,
+        MetadataReply, ServerId,
     },
     node::StopReason,
     task::block_on,
@@ -22,7 +21,7 @@ use crate::{
 
 impl Operations {
     /// Describes what a server that is joining or being promoted waits for.
-    pub(super) fn describe_join(&self, node: NodeId) -> String {
+    pub(super) fn describe_join(&self, node: ServerId) -> String {
         block_on(CatchUp::default().blocker(&self.metadata, &self.peers, self.replicas.config(), node))
             .unwrap_or_else(|| {
                 format!("{node} must receive the end of the log, and a majority must commit its new role")
@@ -30,7 +29,7 @@ impl Operations {
     }
 
     /// Waits until all groups that get a replica on this server have their desired members.
-    fn wait_for_replicas_on(&self, server: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+    fn wait_for_replicas_on(&self, server: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.metadata.snapshot();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
@@ -38,7 +37,7 @@ impl Operations {
                     "{server} had joined, but another operation has removed it meanwhile"
                 ));
             }
-            let converging = groups.converging().find(|(_, placement)| placement.has_voter_on(server.0));
+            let converging = groups.converging().find(|(_, placement)| placement.has_voter_on(server));
             Ok(converging.and_then(|(_, placement)| move_blocker(placement)))
         })
     }
@@ -46,8 +45,8 @@ impl Operations {
     /// Waits until the server `new` has joined, gives it the vote of `old`, and then removes `old`.
     pub(super) fn replace_server(
         &self,
-        old: NodeId,
-        new: NodeId,
+        old: ServerId,
+        new: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if old == new {
@@ -55,11 +54,10 @@ impl Operations {
                 "{old} cannot replace itself: let another server join, and name that one"
             ));
         }
-        self.metadata
-            .commit_one(MetadataCommand::Members(MemberChange::Replace { old: old.0, new: new.0 }))?;
+        self.metadata.commit_one(MetadataCommand::Members(MemberChange::Replace { old, new }))?;
         let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
         let voters = self.metadata.snapshot().members.voters();
-        if is_learner && voters.contains(&old.0) {
+        if is_learner && voters.contains(&old) {
             // Check this first, because a promotion deletes the server's copies of the groups that do not need it yet.
             self.preflight(blocked_on, |health| {
                 check_replacement(health, old, new, &self.metadata.snapshot())
@@ -77,8 +75,8 @@ impl Operations {
     }
 
     /// Removes a server from the cluster, after the groups have moved their replicas to other servers.
-    pub(super) fn remove_server(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        let decommission = |voters, down| MemberChange::Decommission { node: node.0, voters, down };
+    pub(super) fn remove_server(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+        let decommission = |voters, down| MemberChange::Decommission { node, voters, down };
         match self.remove_voter(node, decommission, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
                 return refused(format!(
@@ -107,8 +105,8 @@ impl Operations {
     /// checked again. `change` gets the voters, and those of them that are down.
     fn remove_voter(
         &self,
-        node: NodeId,
-        change: impl Fn(BTreeSet<u64>, BTreeSet<u64>) -> MemberChange,
+        node: ServerId,
+        change: impl Fn(BTreeSet<ServerId>, BTreeSet<ServerId>) -> MemberChange,
         blocked_on: &BlockedOn,
     ) -> Result<MetadataReply, AdminError> {
         let is_leaving = |members: &MemberTable| {
@@ -119,12 +117,12 @@ impl Operations {
             let metadata = self.metadata.snapshot();
             let voters = metadata.members.voters();
             // Removing a server that is down never reduces the number of replicas that work.
-            let is_needed =
-                voters.contains(&node.0) && health.problem(node, MAIN_NAME) != Some(Unhealthy::NoAnswer);
+            let is_needed = voters.contains(&node)
+                && health.problem(node.node_id(), MAIN_NAME) != Some(Unhealthy::NoAnswer);
             let down = voters
                 .iter()
                 .copied()
-                .filter(|voter| health.problem(NodeId(*voter), MAIN_NAME).is_some())
+                .filter(|voter| health.problem(voter.node_id(), MAIN_NAME).is_some())
                 .collect();
             let command = MetadataCommand::Members(change(voters, down));
             if is_needed {
@@ -144,19 +142,20 @@ impl Operations {
 
     /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that joins as a
     /// voter, this only waits.
-    pub(super) fn promote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+    pub(super) fn promote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {
             // The vote waits until the server has caught up, also in the named groups.
             let consequence = format!("{node} cannot get a vote, because it is not healthy");
             self.preflight(blocked_on, |health| {
-                [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| match health.problem(node, group) {
-                    Some(Unhealthy::Condition(condition)) if condition.kind == Kind::CatchingUp => Ok(()),
-                    _ => check_healthy(health, node, group, &consequence),
+                [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| {
+                    match health.problem(node.node_id(), group) {
+                        Some(Unhealthy::Condition(condition)) if condition.kind == Kind::CatchingUp => Ok(()),
+                        _ => check_healthy(health, node, group, &consequence),
+                    }
                 })
             })?;
-            self.metadata
-                .commit_one(MetadataCommand::Members(MemberChange::Promote { node: node.0, generation }))?;
+            self.metadata.commit_one(MetadataCommand::Members(MemberChange::Promote { node, generation }))?;
         }
         self.wait_for(blocked_on, || match self.member(node)? {
             member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
@@ -167,9 +166,9 @@ impl Operations {
     }
 
     /// Makes a voter a learner, and waits until it has no vote in any group.
-    pub(super) fn demote(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
+    pub(super) fn demote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
-        let demote = |voters, down| MemberChange::Demote { node: node.0, generation, voters, down };
+        let demote = |voters, down| MemberChange::Demote { node, generation, voters, down };
         if self.remove_voter(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
             return refused(format!(
                 "{node} is the last voter of its cluster: promote or add another server first"
@@ -192,7 +191,7 @@ impl Operations {
     }
 
     /// Returns a server when its join is complete.
-    fn wait_for_join(&self, node: NodeId, blocked_on: &BlockedOn) -> Result<Member, AdminError> {
+    fn wait_for_join(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<Member, AdminError> {
         self.wait_for(blocked_on, || {
             let is_joining = self.member(node)?.state == MemberState::Joining;
             Ok(is_joining.then(|| self.describe_join(node)))
@@ -201,7 +200,7 @@ impl Operations {
     }
 
     /// Returns a server, unless it is leaving or has left.
-    fn member(&self, node: NodeId) -> Result<Member, AdminError> {
+    fn member(&self, node: ServerId) -> Result<Member, AdminError> {
         let member = self.metadata.snapshot().members.get(node).cloned();
         let member = member.filter(|member| member.state != MemberState::Leaving);
         member

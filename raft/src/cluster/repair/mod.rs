@@ -23,6 +23,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     log::DiskLog,
+    metadata::ServerId,
     protocol::{Batch, GroupRequest},
     repair::{RepairState, Repairer, Scrubber},
     replica::{Replica, Replicas},
@@ -183,7 +184,7 @@ impl Repairs {
         match replica.node.status().core.leader {
             Some(leader) if leader != replica.id() => {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
-                let _response = block_on(self.peers.send(leader, request, PROBE_TIMEOUT));
+                let _response = block_on(self.peers.send(ServerId::of(leader), request, PROBE_TIMEOUT));
             }
             // Without a leader, this wakes a replica that is quiesced.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),

@@ -15,6 +15,7 @@ use crate::{
     cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
+    metadata::ServerId,
     node::Export,
     protocol::{PeerRequest, Response},
     repair::{Peers, Summaries},
@@ -28,9 +29,9 @@ pub(crate) struct RemotePeers<'a> {
     metadata: &'a MetadataCache,
     addresses: BTreeSet<String>,
     /// Where the servers have answered.
-    found: RefCell<BTreeMap<NodeId, String>>,
+    found: RefCell<BTreeMap<ServerId, String>>,
     /// The servers that others know to be lost. Before its metadata run, this one may not know that.
-    lost: RefCell<BTreeSet<NodeId>>,
+    lost: RefCell<BTreeSet<ServerId>>,
 }
 
 impl<'a> RemotePeers<'a> {
@@ -54,6 +55,7 @@ impl<'a> RemotePeers<'a> {
     }
 
     fn connection(&self, server: NodeId) -> io::Result<Arc<Connection>> {
+        let server = ServerId::of(server);
         let address = self.found.borrow().get(&server).cloned().ok_or(io::ErrorKind::NotConnected)?;
         Ok(self.pool.to_node(server, &address))
     }
@@ -65,6 +67,7 @@ impl Peers for RemotePeers<'_> {
     }
 
     fn is_lost(&self, server: NodeId) -> bool {
+        let server = ServerId::of(server);
         self.lost.borrow().contains(&server)
             || self.metadata.snapshot().members.get(server).is_some_and(|member| member.is_lost)
     }
@@ -82,7 +85,7 @@ impl Peers for RemotePeers<'_> {
                 self.found.borrow_mut().insert(server, address);
                 self.lost.borrow_mut().extend(lost);
                 for (group, replica) in groups.iter().zip(replicas) {
-                    all.entry(*group).or_default().extend(replica.map(|replica| (server, replica)));
+                    all.entry(*group).or_default().extend(replica.map(|replica| (server.node_id(), replica)));
                 }
             }
         }
@@ -117,7 +120,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::open(directory.path()).start(()).unwrap();
         let peers = RemotePeers::new(&server.pool, &server.metadata, []);
-        peers.lost.borrow_mut().insert(NodeId(9));
+        peers.lost.borrow_mut().insert(ServerId(9));
         assert_eq!([1, 9].map(|node| peers.is_lost(NodeId(node))), [false, true]);
     }
 }

@@ -15,10 +15,11 @@ use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, refused, rpc},
     cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
-    consensus::{LogIndex, NodeId},
+    consensus::LogIndex,
     env::Instant,
-    group::{GroupId, server_of},
+    group::GroupId,
     health::Conditions,
+    metadata::ServerId,
     node::{Export, Outcome},
     protocol::{AdminCommand, AdminRequest, Response},
     replica::{Replica, Replicas, Suspended},
@@ -59,8 +60,8 @@ impl Rebuilder {
         &self,
         id: u64,
         group: GroupId,
-        server: NodeId,
-        from: NodeId,
+        server: ServerId,
+        from: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if server == from {
@@ -94,7 +95,7 @@ impl Rebuilder {
     fn rebuild_replica(
         &self,
         group: GroupId,
-        from: NodeId,
+        from: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         let (server, what) = (self.metadata.server, self.metadata.describe(group));
@@ -119,14 +120,15 @@ impl Rebuilder {
 
     /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A group with only two
     /// voters has to wait in any case.
-    fn check_rebuild(&self, replica: &Replica, from: NodeId) -> Result<(), String> {
+    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<(), String> {
         let membership = replica.node.status().core.membership;
-        let Some(source) = membership.members().find(|node| server_of(*node) == from) else {
+        if !membership.members().any(|node| ServerId::of(node) == from) {
             return Err(format!("{from} has no replica of the group, so choose another server"));
-        };
+        }
         let request = rpc::GetReplicaStatus(replica.group);
-        let running = block_on(self.peers.call_all(membership.members(), request, PROBE_TIMEOUT));
-        let source = running.get(&source).ok_or_else(|| {
+        let running =
+            block_on(self.peers.call_all(membership.members().map(ServerId::of), request, PROBE_TIMEOUT));
+        let source = running.get(&from).ok_or_else(|| {
             format!("{from} gives no copy, because it does not answer, or does not run the group")
         })?;
         if source.failure.is_some() {
@@ -134,7 +136,7 @@ impl Rebuilder {
                 "{from} gives no copy, because its state has failed: choose a server whose state is right"
             ));
         }
-        let is_running = |node| node != replica.id() && running.contains_key(&node);
+        let is_running = |node| node != replica.id() && running.contains_key(&ServerId::of(node));
         let voters = &membership.voters;
         let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
         if is_needed {
@@ -145,7 +147,7 @@ impl Rebuilder {
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
-    fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: NodeId) -> io::Result<()> {
+    fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: ServerId) -> io::Result<()> {
         let (group, log) = (stopped.group, self.replicas.log().ok_or(io::ErrorKind::Interrupted)?);
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.

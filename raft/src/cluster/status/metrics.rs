@@ -23,7 +23,11 @@ impl MetricSource for ClusterMetrics {
 impl Reporter {
     /// Returns new metrics with those of the groups, which do not keep the server alive.
     pub(crate) fn new_metrics(self: &Arc<Self>) -> Metrics {
-        Metrics::new(self.metadata.server, Arc::new(ClusterMetrics(Arc::downgrade(self))), Arc::default())
+        Metrics::new(
+            self.metadata.server.node_id(),
+            Arc::new(ClusterMetrics(Arc::downgrade(self))),
+            Arc::default(),
+        )
     }
 
     fn collect(&self, out: &mut Encoder<'_>) {

@@ -23,7 +23,7 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind},
-    metadata::{Member, MemberState, Placement},
+    metadata::{Member, MemberState, Placement, ServerId},
     node::NodeStatus,
     protocol::ReplicaProgress,
     replica::{Replica, Replicas},
@@ -86,7 +86,7 @@ impl Reporter {
         let ready = || {
             let main = metadata.has_synced().then(|| self.replicas.main_status().core)?;
             let has_role = main.membership.voters.contains(main.id)
-                || metadata.snapshot().members.get(main.id).is_some_and(is_learner);
+                || metadata.snapshot().members.get(ServerId::of(main.id)).is_some_and(is_learner);
             (has_role && main.leader.is_some()).then_some(main)
         };
         let main = when(ready).await;
@@ -108,17 +108,22 @@ impl Reporter {
         let disk = self.watchdog.disk_usage();
         let (quorums, unhealthy) = self.quorums(&node, unhealthy);
         let has_joined = |state| matches!(state, MemberState::Active | MemberState::Changing);
-        let read_replicas =
-            self.metadata.snapshot().members.matching(|it| it.is_learner && has_joined(it.state)).collect();
+        let read_replicas = self
+            .metadata
+            .snapshot()
+            .members
+            .matching(|it| it.is_learner && has_joined(it.state))
+            .map(ServerId::node_id)
+            .collect();
         ServerStatus {
             cluster: self.metadata.initial_members.cluster(),
-            id: self.metadata.server,
+            id: self.metadata.server.node_id(),
             address: self.metadata.address_of(self.metadata.server).unwrap_or_default(),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: env::unix_millis(),
             uptime_ms: millis(self.started.elapsed()),
             main: self.replica_status(&main, &node),
-            addresses: self.metadata.latest_addresses(),
+            addresses: self.metadata.public_addresses(),
             read_replicas,
             log_bytes: disk.used_bytes,
             allocated_bytes: disk.allocated_bytes,
@@ -152,7 +157,7 @@ impl Reporter {
         let (core, mut members) = (&node.core, node.members());
         members.iter_mut().for_each(|member| member.id = server_of(member.id));
         ReplicaStatus {
-            server: self.metadata.server,
+            server: self.metadata.server.node_id(),
             role: node.role_of(core.id),
             term: core.hard_state.term.0,
             leader: core.leader.map(server_of),
@@ -215,8 +220,10 @@ impl Reporter {
         let mut counts = BTreeMap::<NodeId, usize>::new();
         unhealthy.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
         counts.retain(|_, count| *count > UNHEALTHY_GROUPS_MAX);
-        let everywhere: BTreeSet<_> =
-            counts.into_keys().chain(unhealthy.is_server_unhealthy.then_some(self.metadata.server)).collect();
+        let everywhere: BTreeSet<_> = counts
+            .into_keys()
+            .chain(unhealthy.is_server_unhealthy.then_some(self.metadata.server.node_id()))
+            .collect();
         let (mut quorums, mut seen) = (Vec::new(), BTreeSet::new());
         let mut add = |group: GroupId, name: &str, voters: &[NodeId], outgoing: &[NodeId]| {
             let [voters, outgoing] =

@@ -28,10 +28,10 @@ use crate::{
     consensus::{NodeId, StateRole, Term},
     data_dir::DataDir,
     env::{Instant, sync::Mutex},
-    group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
+    group::{GroupId, MAIN_NAME, METADATA_NAME},
     health::{Conditions, Kind, event},
     log::internals::DiskUsage,
-    metadata::MemberState,
+    metadata::{MemberState, ServerId},
     node::{NodeStatus, internals::Call},
     replica::{GroupConfig, Replica, Replicas},
 };
@@ -82,7 +82,7 @@ struct Check<'a> {
     found: Vec<(Conditions, Kind, String)>,
     unhealthy: UnhealthyServers,
     /// For each server, the groups that this one leads and in which the other is behind.
-    behind: BTreeMap<NodeId, Vec<GroupId>>,
+    behind: BTreeMap<ServerId, Vec<GroupId>>,
 }
 
 impl Timers {
@@ -195,8 +195,8 @@ impl Check<'_> {
         self.found.push((self.watchdog.conditions.of_group(group), kind, message));
     }
 
-    fn mark_unhealthy(&mut self, group: GroupId, server: NodeId) {
-        self.unhealthy.in_groups.entry(group).or_default().insert(server);
+    fn mark_unhealthy(&mut self, group: GroupId, server: ServerId) {
+        self.unhealthy.in_groups.entry(group).or_default().insert(server.node_id());
     }
 
     fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
@@ -242,7 +242,7 @@ impl Check<'_> {
     fn leader_link(&mut self, timer: &mut StallTimer) {
         let Watchdog { metadata, replicas, peers, .. } = self.watchdog;
         let is_connected = |leader: &NodeId| {
-            *leader == metadata.server
+            *leader == metadata.server.node_id()
                 || peers
                     .transport
                     .as_ref()
@@ -268,7 +268,11 @@ impl Check<'_> {
             let message = format!(
                 "{server} does not keep up with the log in {group}{more}: check its status, its disk and its network"
             );
-            self.found.push((self.watchdog.conditions.about(*server), Kind::FollowerBehind, message));
+            self.found.push((
+                self.watchdog.conditions.about(server.node_id()),
+                Kind::FollowerBehind,
+                message,
+            ));
         }
     }
 
@@ -429,10 +433,10 @@ impl Check<'_> {
             let is_silent = status.silent_members.contains(node);
 
             if is_late && !is_silent {
-                self.behind.entry(server_of(*node)).or_default().push(group);
+                self.behind.entry(ServerId::of(*node)).or_default().push(group);
             }
             if is_late || is_silent {
-                self.mark_unhealthy(group, server_of(*node));
+                self.mark_unhealthy(group, ServerId::of(*node));
                 all_keep_up = false;
             }
         }

@@ -35,7 +35,7 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
     let entries = vec![change(ids[0]), Entry::command(ids[1], "command")];
     successor.add_entries(GROUP, &entries, &BTreeSet::new()).unwrap();
     let info = successor.finish().unwrap();
-    assert_eq!(info.node(), NodeId(4), "the predecessor had three servers");
+    assert_eq!(info.node.node_id(), NodeId(4), "the predecessor had three servers");
     assert_ne!(info.initial_members.cluster(), 7);
 
     let log = DiskLog::open(path.join("log"), DiskOptions::default(), logging::discard()).unwrap();

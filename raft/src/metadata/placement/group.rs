@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{Skip, replicas_for};
 use crate::{
     consensus::{Membership, NodeId},
-    group::{MAIN_NAME, describe_group, replica_on, server_of},
+    group::{MAIN_NAME, describe_group, replica_on},
+    metadata::ServerId,
     util::list,
 };
 
@@ -36,7 +37,7 @@ pub(crate) struct Placement {
     pub(crate) leaving: Vec<NodeId>,
     /// The number of replicas that have left each server, by the server's node id. It is part of the id of the next
     /// replica there, so that each replica gets a new id.
-    departed: BTreeMap<u64, u32>,
+    departed: BTreeMap<ServerId, u32>,
     /// Counts the changes of the desired members. A leader that reports an earlier generation completes nothing, even if
     /// that had the same members: another leader may have changed the membership in between.
     pub(crate) generation: u64,
@@ -51,7 +52,7 @@ pub(crate) struct Placement {
 impl Placement {
     /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement table chooses the
     /// servers later.
-    pub(super) fn new(name: String, on: &[u64], epoch: u64) -> Self {
+    pub(super) fn new(name: String, on: &[ServerId], epoch: u64) -> Self {
         let mut placement = Self { name, epoch, version: 1, is_converged: true, ..Self::default() };
         on.iter().for_each(|server| placement.add_voter(*server));
         placement.replica_count =
@@ -60,7 +61,7 @@ impl Placement {
     }
 
     /// Returns the placement of the main group, which has a voter on each server that may have one.
-    pub(super) fn of_main_group(servers: &BTreeSet<u64>, epoch: u64) -> Self {
+    pub(super) fn of_main_group(servers: &BTreeSet<ServerId>, epoch: u64) -> Self {
         let mut placement = Self::new(MAIN_NAME.to_owned(), &Vec::from_iter(servers.iter().copied()), epoch);
         placement.replica_count = Some(u32::MAX);
         placement.begin();
@@ -76,8 +77,8 @@ impl Placement {
 
     /// Continues the group in a restored cluster, with a single replica on this server. The server has a new id, so it
     /// never had a replica of the group.
-    pub(super) fn reset_to(&mut self, server: u64) {
-        self.members = vec![replica_on(NodeId(server), 0)];
+    pub(super) fn reset_to(&mut self, server: ServerId) {
+        self.members = vec![replica_on(server.node_id(), 0)];
         self.learners.clear();
         self.demoted.clear();
         self.leaving.clear();
@@ -107,7 +108,7 @@ impl Placement {
 
     /// Tells an operator what the group needs to get its desired members.
     pub(crate) fn describe_move(&self) -> String {
-        let names = |nodes: &[NodeId]| list(nodes.iter().copied().map(server_of));
+        let names = |nodes: &[NodeId]| list(nodes.iter().copied().map(ServerId::of));
         let from =
             if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
         format!(
@@ -125,38 +126,42 @@ impl Placement {
     }
 
     /// Returns the replica on this server.
-    pub(crate) fn replica_on(&self, server: NodeId) -> Option<NodeId> {
-        self.replicas().find(|node| server_of(*node) == server)
+    pub(crate) fn replica_on(&self, server: ServerId) -> Option<NodeId> {
+        self.replicas().find(|node| ServerId::of(*node) == server)
     }
 
     /// Returns the latest replica that has left this server.
-    pub(super) fn last_departed(&self, server: NodeId) -> Option<NodeId> {
-        let departed = self.departed.get(&server.0)?;
-        Some(replica_on(server, departed.saturating_sub(1)))
+    pub(super) fn last_departed(&self, server: ServerId) -> Option<NodeId> {
+        let departed = self.departed.get(&server)?;
+        Some(replica_on(server.node_id(), departed.saturating_sub(1)))
     }
 
     /// Returns whether the group has a replica on this server, or ever had one.
-    pub(super) fn has_had_replica_on(&self, server: NodeId) -> bool {
-        self.replica_on(server).is_some() || self.departed.contains_key(&server.0)
+    pub(super) fn has_had_replica_on(&self, server: ServerId) -> bool {
+        self.replica_on(server).is_some() || self.departed.contains_key(&server)
     }
 
     /// Returns whether the replica on this server is a desired voter.
-    pub(crate) fn has_voter_on(&self, server: u64) -> bool {
-        self.members.iter().any(|node| server_of(*node).0 == server)
+    pub(crate) fn has_voter_on(&self, server: ServerId) -> bool {
+        self.members.iter().any(|node| ServerId::of(*node) == server)
     }
 
     /// Returns whether the replica on this server is a desired learner.
-    pub(crate) fn has_learner_on(&self, server: u64) -> bool {
-        self.learners.iter().any(|node| server_of(*node).0 == server)
+    pub(crate) fn has_learner_on(&self, server: ServerId) -> bool {
+        self.learners.iter().any(|node| ServerId::of(*node) == server)
     }
 
     /// Returns whether the group has a voter on this server, or may still have one.
-    pub(crate) fn may_vote_on(&self, server: NodeId) -> bool {
-        self.members.iter().chain(&self.demoted).chain(&self.leaving).any(|node| server_of(*node) == server)
+    pub(crate) fn may_vote_on(&self, server: ServerId) -> bool {
+        self.members
+            .iter()
+            .chain(&self.demoted)
+            .chain(&self.leaving)
+            .any(|node| ServerId::of(*node) == server)
     }
 
     /// Adds a replica on this server to the desired voters.
-    pub(super) fn add_voter(&mut self, server: u64) {
+    pub(super) fn add_voter(&mut self, server: ServerId) {
         if !self.has_voter_on(server) {
             let node = self.take_replica(server);
             self.members.push(node);
@@ -165,10 +170,10 @@ impl Placement {
     }
 
     /// Adds a replica on this server to the desired learners.
-    pub(super) fn add_learner(&mut self, server: u64) {
+    pub(super) fn add_learner(&mut self, server: ServerId) {
         debug_assert!(!self.has_voter_on(server), "a voter is removed before it is a learner");
         if !self.has_learner_on(server) {
-            let is_demoted = self.may_vote_on(NodeId(server));
+            let is_demoted = self.may_vote_on(server);
             let node = self.take_replica(server);
             self.demoted.extend(is_demoted.then_some(node));
             self.learners.push(node);
@@ -178,9 +183,9 @@ impl Placement {
 
     /// Returns the id for a replica on this server that gets a new role. A replica that was not deleted yet still knows its
     /// votes and its log, so it keeps its id.
-    fn take_replica(&mut self, server: u64) -> NodeId {
+    fn take_replica(&mut self, server: ServerId) -> NodeId {
         let departed = self.departed.get(&server).copied().unwrap_or_default();
-        let node = self.replica_on(NodeId(server)).unwrap_or(replica_on(NodeId(server), departed));
+        let node = self.replica_on(server).unwrap_or(replica_on(server.node_id(), departed));
         self.learners.retain(|other| *other != node);
         self.demoted.retain(|other| *other != node);
         self.leaving.retain(|other| *other != node);
@@ -189,8 +194,8 @@ impl Placement {
     }
 
     /// Removes the desired voters on the servers for which `leaves` returns true.
-    pub(super) fn remove_voters(&mut self, leaves: impl Fn(u64) -> bool) {
-        let leaving: Vec<_> = self.members.extract_if(.., |node| leaves(server_of(*node).0)).collect();
+    pub(super) fn remove_voters(&mut self, leaves: impl Fn(ServerId) -> bool) {
+        let leaving: Vec<_> = self.members.extract_if(.., |node| leaves(ServerId::of(*node))).collect();
         if !leaving.is_empty() {
             self.leaving.extend(leaving);
             self.mark_converging();
@@ -199,8 +204,8 @@ impl Placement {
 
     /// Removes the learners on the servers for which `leaves` returns true. Those that certainly have no vote can be
     /// deleted at once, even if the group has no leader.
-    pub(super) fn remove_learners(&mut self, leaves: impl Fn(u64) -> bool) {
-        for node in self.learners.extract_if(.., |node| leaves(server_of(*node).0)).collect::<Vec<_>>() {
+    pub(super) fn remove_learners(&mut self, leaves: impl Fn(ServerId) -> bool) {
+        for node in self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect::<Vec<_>>() {
             if self.demoted.contains(&node) {
                 self.demoted.retain(|other| *other != node);
                 self.leaving.push(node);
@@ -212,7 +217,7 @@ impl Placement {
     }
 
     fn record_departure(&mut self, node: NodeId) {
-        let departed = self.departed.entry(server_of(node).0).or_default();
+        let departed = self.departed.entry(ServerId::of(node)).or_default();
         *departed = departed.saturating_add(1);
     }
 

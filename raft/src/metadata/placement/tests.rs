@@ -12,8 +12,8 @@ use crate::{
     util::codec,
 };
 
-fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
-    ids.into_iter().collect()
+fn servers(ids: impl IntoIterator<Item = u64>) -> BTreeSet<ServerId> {
+    ids.into_iter().map(ServerId).collect()
 }
 
 fn voters(ids: impl IntoIterator<Item = u64>) -> PlacementTargets {
@@ -23,7 +23,7 @@ fn voters(ids: impl IntoIterator<Item = u64>) -> PlacementTargets {
 fn create(name: &str, on: &[u64]) -> GroupChange {
     GroupChange::Create {
         name: name.to_owned(),
-        servers: on.to_owned(),
+        servers: on.iter().copied().map(ServerId).collect(),
         clock_ms: 1_000,
         state_type: "Shop".to_owned(),
     }
@@ -43,7 +43,7 @@ impl PlacementTable {
 /// Returns the servers of a group's desired members, and whether the group has converged.
 fn members(table: &PlacementTable, group: u32) -> (Vec<u64>, bool) {
     let placement = table.group(GroupId(group)).unwrap();
-    (placement.members.iter().map(|node| server_of(*node).0).collect(), placement.is_converged)
+    (placement.members.iter().map(|node| ServerId::of(*node).0).collect(), placement.is_converged)
 }
 
 fn adapt(
@@ -51,7 +51,7 @@ fn adapt(
     voters: impl IntoIterator<Item = u64>,
     joining: impl IntoIterator<Item = u64>,
 ) -> Vec<GroupId> {
-    let joining = joining.into_iter().map(|server| (server, None)).collect();
+    let joining = joining.into_iter().map(|server| (ServerId(server), None)).collect();
     table.adapt(
         &PlacementTargets { voters: servers(voters), joining, learners: BTreeSet::new() },
         &BTreeSet::new(),
@@ -91,29 +91,30 @@ fn replicas_go_to_the_servers_that_have_the_fewest() {
     assert_eq!(placed, [[1, 2, 3], [1, 2, 4], [1, 3, 4], [2, 3, 4]]);
     table.run(create("e", &[4, 2]), &all);
     assert_eq!(members(&table, 6), (vec![2, 4], true));
-    assert_eq!(table.run(create("f", &[4, 7]), &all).0, GroupReply::NoServer(7));
+    assert_eq!(table.run(create("f", &[4, 7]), &all).0, GroupReply::NoServer(ServerId(7)));
 }
 
 #[test]
 fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
     let (mut table, all) = (empty(), voters(1..=4));
     table.run(create("a", &[1, 2, 3]), &all);
-    let replace = |old, new| GroupChange::Replace { group: GroupId(2), old, new };
+    let replace =
+        |old, new| GroupChange::Replace { group: GroupId(2), old: ServerId(old), new: ServerId(new) };
     let mut change = |old, new| {
         let reply = table.run(replace(old, new), &all).0;
         (reply, table.group(GroupId(2)).unwrap().clone())
     };
     for _ in 0..2 {
         let (reply, placement) = change(3, 4);
-        assert_eq!((reply, placement.replica_on(NodeId(3))), (GroupReply::Done, Some(NodeId(3))));
+        assert_eq!((reply, placement.replica_on(ServerId(3))), (GroupReply::Done, Some(NodeId(3))));
     }
     // The replica was not removed yet, so it keeps its node id.
     assert_eq!(change(4, 3).1.members, [1, 2, 3].map(NodeId));
     change(3, 4);
-    assert_eq!(change(3, 9).0, GroupReply::NoReplica(3));
-    assert_eq!(change(9, 4).0, GroupReply::NoReplica(9), "this repeats no earlier move");
-    assert_eq!(change(1, 2).0, GroupReply::HasReplica(2));
-    assert_eq!(change(1, 9).0, GroupReply::NoServer(9));
+    assert_eq!(change(3, 9).0, GroupReply::NoReplica(ServerId(3)));
+    assert_eq!(change(9, 4).0, GroupReply::NoReplica(ServerId(9)), "this repeats no earlier move");
+    assert_eq!(change(1, 2).0, GroupReply::HasReplica(ServerId(2)));
+    assert_eq!(change(1, 9).0, GroupReply::NoServer(ServerId(9)));
 
     // The desired members were the same two changes ago, but a report from that time does not complete the change.
     let generation = table.group(GroupId(2)).unwrap().generation - 4;
@@ -122,11 +123,11 @@ fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
     assert_eq!(table.converging().count(), 1);
     mark_converged(&mut table, 2);
     let placement = table.group(GroupId(2)).unwrap().clone();
-    assert_eq!((placement.replica_on(NodeId(3)), table.converging().count()), (None, 0));
+    assert_eq!((placement.replica_on(ServerId(3)), table.converging().count()), (None, 0));
     assert_eq!(placement.initial_members(), Membership::of_voters([1, 2, 3].map(NodeId)));
 
     table.run(replace(4, 3), &all);
-    assert_eq!(table.group(GroupId(2)).unwrap().replica_on(NodeId(3)), Some(replica_on(NodeId(3), 1)));
+    assert_eq!(table.group(GroupId(2)).unwrap().replica_on(ServerId(3)), Some(replica_on(NodeId(3), 1)));
 }
 
 #[test]
@@ -144,10 +145,10 @@ fn groups_follow_the_servers() {
     // Server 1 leaves. The second group has its only replica there, so it gets one on another server.
     assert_eq!(adapt(&mut table, 2..=3, []), [GroupId(2), GroupId(3)]);
     assert_eq!((members(&table, 2).0, members(&table, 3).0), (vec![2, 3], vec![2]));
-    assert!(table.removal_blocker(NodeId(1)).is_some(), "the groups may still need its replicas");
+    assert!(table.removal_blocker(ServerId(1)).is_some(), "the groups may still need its replicas");
     mark_converged(&mut table, 2);
     mark_converged(&mut table, 3);
-    assert_eq!(table.removal_blocker(NodeId(1)), None);
+    assert_eq!(table.removal_blocker(ServerId(1)), None);
 
     // Another server replaces it.
     assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(2)]);
@@ -165,7 +166,7 @@ fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
     // One join ends, and the other one is cancelled.
     adapt(&mut table, [1, 2], []);
     assert_eq!((members(&table, 2).0, learners(&table)), (vec![1, 2], vec![]));
-    assert!(!table.has_replicas_on(NodeId(3)), "a cancelled join waits for no group");
+    assert!(!table.has_replicas_on(ServerId(3)), "a cancelled join waits for no group");
 
     adapt(&mut table, [1, 2, 4], []);
     assert_eq!(adapt(&mut table, [1, 2, 4], [5]), [], "four servers have three replicas");
@@ -187,19 +188,19 @@ fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
     assert_eq!(table.group(GroupId(2)).unwrap().initial_members().learners, [NodeId(3)]);
     table.adapt(&with_learner(2, 1), &none);
     assert_eq!(table.group(GroupId(2)).unwrap().learners, [NodeId(1)]);
-    assert!(!table.has_replicas_on(NodeId(3)), "it never had a vote");
+    assert!(!table.has_replicas_on(ServerId(3)), "it never had a vote");
     // Server 1 is removed while it still has the only voter.
     table.adapt(&voters([2]), &none);
-    assert!(table.has_replicas_on(NodeId(1)));
+    assert!(table.has_replicas_on(ServerId(1)));
     mark_converged(&mut table, 2);
-    assert!(!table.has_replicas_on(NodeId(1)));
+    assert!(!table.has_replicas_on(ServerId(1)));
 }
 
 #[test]
 fn skip_is_limited_to_its_round_generation_and_cluster() {
     let (mut table, all, group) = (empty(), voters(1..=4), GroupId(2));
     table.run(create("a", &[1, 2, 3]), &all);
-    table.run(GroupChange::Replace { group, old: 3, new: 4 }, &all);
+    table.run(GroupChange::Replace { group, old: ServerId(3), new: ServerId(4) }, &all);
     let generation = table.groups[&group].generation;
     let skip = |index, round, generation| {
         GroupChange::Skip(Skip { group, index, round, generation, left: vec![NodeId(3)] })
@@ -208,7 +209,7 @@ fn skip_is_limited_to_its_round_generation_and_cluster() {
     let mut run = |change| {
         table.run(change, &all);
         let placement = &table.groups[&group];
-        (placement.skip_round, placement.skipped.clone(), table.last_replica_on(group, NodeId(3)))
+        (placement.skip_round, placement.skipped.clone(), table.last_replica_on(group, ServerId(3)))
     };
     for change in [end(0), end(0), skip(7, 0, generation), skip(7, 1, generation - 1)] {
         assert_eq!(run(change), (1, [].into(), None));
@@ -216,10 +217,10 @@ fn skip_is_limited_to_its_round_generation_and_cluster() {
     for change in [skip(7, 1, generation), skip(8, 1, generation), end(1)] {
         assert_eq!(run(change), (2, [7].into(), Some(NodeId(3))));
     }
-    assert!(!table.has_replicas_on(NodeId(3)));
+    assert!(!table.has_replicas_on(ServerId(3)));
     table.force_new_cluster(&ForceNewCluster {
         predecessor: 7,
-        node: 5,
+        node: ServerId(5),
         dir_id: 5,
         clock_ms: 0,
         groups: vec![(group, group)],
@@ -232,7 +233,8 @@ fn a_group_begins_with_the_lowest_version_that_its_servers_have_reported() {
     let mut cluster = example(4, "orders").1;
     for (node, state_type, version) in [(1, "Shop", 3), (2, "Shop", 2), (3, "Other", 3)] {
         let versions = [(state_type.to_owned(), version)].into();
-        cluster.apply(MetadataCommand::Members(MemberChange::ReportVersions { node, versions }));
+        cluster
+            .apply(MetadataCommand::Members(MemberChange::ReportVersions { node: ServerId(node), versions }));
     }
     for (name, on, version) in [("a", &[1][..], 3), ("b", &[1, 2], 2), ("c", &[1, 3], 1), ("d", &[1, 4], 1)] {
         let group = cluster.apply(MetadataCommand::Groups(create(name, on))).1[0];
@@ -251,13 +253,14 @@ fn the_main_group_has_a_replica_on_every_server() {
     let cluster = &mut example(3, "orders").1;
     assert_eq!(change(cluster, MemberChange::Register(NewMember::new("4:1", 4))), (vec![1, 2, 3], vec![4]));
     assert_eq!(
-        change(cluster, MemberChange::MarkConverged { node: 4, generation: 0 }),
+        change(cluster, MemberChange::MarkConverged { node: ServerId(4), generation: 0 }),
         (vec![1, 2, 3, 4], vec![])
     );
-    let demote = MemberChange::Demote { node: 1, generation: 0, voters: servers(1..=4), down: servers([]) };
+    let demote =
+        MemberChange::Demote { node: ServerId(1), generation: 0, voters: servers(1..=4), down: servers([]) };
     assert_eq!(change(cluster, demote), (vec![2, 3, 4], vec![1]));
     let decommission =
-        MemberChange::Decommission { node: 2, voters: cluster.members.voters(), down: servers([]) };
+        MemberChange::Decommission { node: ServerId(2), voters: cluster.members.voters(), down: servers([]) };
     assert_eq!(change(cluster, decommission), (vec![3, 4], vec![1]));
     cluster.apply(MetadataCommand::Groups(GroupChange::Remove(GroupId::MAIN)));
     assert_eq!(cluster.groups.groups[&GroupId::MAIN].leaving, [NodeId(2)]);
@@ -268,7 +271,7 @@ fn the_main_group_has_a_replica_on_every_server() {
 fn random_changes_never_duplicate_a_replica_or_reuse_a_node_id() {
     for seed in 0..100 {
         let (mut random, mut table) = (Pcg32::seed_from_u64(seed), PlacementTable::new(&voters(1..=3), 1));
-        let (mut all, mut gone) = (servers(1..=3), BTreeSet::new());
+        let (mut all, mut gone) = (BTreeSet::from_iter(1..=3), BTreeSet::new());
         for step in 0..100 {
             let group = GroupId(random.random_range(1..=5));
             let mut server = || random.random_range(1..=6);
@@ -278,7 +281,10 @@ fn random_changes_never_duplicate_a_replica_or_reuse_a_node_id() {
                 0 => drop(table.run(create(&format!("{}", group.0 % 3), &[]), &voters(all.clone()))),
                 1 if step % 5 == 0 => drop(table.run(GroupChange::Remove(group), &voters(all.clone()))),
                 2 if old != new => {
-                    _ = table.run(GroupChange::Replace { group, old, new }, &voters(all.clone()));
+                    _ = table.run(
+                        GroupChange::Replace { group, old: ServerId(old), new: ServerId(new) },
+                        &voters(all.clone()),
+                    );
                 }
                 3 => {
                     if !all.remove(&old) || all.is_empty() {
@@ -298,7 +304,7 @@ fn random_changes_never_duplicate_a_replica_or_reuse_a_node_id() {
                 gone.extend(placement.replicas().filter(left).map(|node| (group, node)));
             }
             for (group, placement) in table.groups() {
-                let on: BTreeSet<_> = placement.replicas().map(server_of).collect();
+                let on: BTreeSet<_> = placement.replicas().map(ServerId::of).collect();
                 assert_eq!(on.len(), placement.replicas().count(), "seed {seed}: {placement:?}");
                 assert!(!placement.members.is_empty(), "seed {seed}: {placement:?}");
                 assert!(

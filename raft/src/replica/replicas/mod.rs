@@ -18,9 +18,10 @@ use crate::{
     data_dir::DataDir,
     env::sync::RwLock,
     error::ServerError,
-    group::{GroupId, server_of},
+    group::GroupId,
     health::Conditions,
     log::DiskLog,
+    metadata::ServerId,
     node::{
         Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
         internals::{Completion, check_settings},
@@ -179,7 +180,7 @@ impl Replicas {
     pub(crate) fn topology(&self, group: GroupId) -> Topology {
         let metadata = &self.metadata;
         let (has_synced, addresses) = (metadata.has_synced(), metadata.latest_addresses());
-        let address = |node: NodeId| addresses.get(&server_of(node)).cloned();
+        let address = |node: NodeId| addresses.get(&ServerId::of(node)).cloned();
         let members: Vec<_> = addresses.values().cloned().collect();
         let replicas = match metadata.snapshot().groups.group(group) {
             Some(placement) => placement.replicas().filter_map(address).collect(),

@@ -4,7 +4,7 @@ use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64;
 
 use super::*;
-use crate::consensus::NodeId;
+use crate::metadata::ServerId;
 
 fn member(number: usize, dir_id: u64) -> InitialMember {
     InitialMember { address: format!("s{number}"), dir_id, created_ms: 7 }
@@ -24,7 +24,7 @@ fn single_server_bootstraps_at_once() {
     let Step::Prepare(members) = alone.step() else { panic!() };
     alone.prepare(members.clone());
     assert_eq!(alone.step(), Step::Begin(members.clone()));
-    assert_eq!(members.node_of(10), Some(NodeId(1)));
+    assert_eq!(members.node_of(10), Some(ServerId(1)));
 }
 
 /// All servers store the id of their cluster, so servers with different versions of the library must compute the same
