@@ -1,6 +1,8 @@
 //! The memory that a replica needs while its group is quiesced. A server may have tens of thousands of them.
 //! A replica whose group was removed must return its memory.
 
+#![expect(clippy::unwrap_used, reason = "the helpers of a test fail by a panic too")]
+
 use std::{
     alloc::System,
     path::Path,

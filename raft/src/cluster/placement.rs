@@ -20,6 +20,11 @@ use crate::{
 /// The time after which a replica is tried again that could not be started or deleted.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A start or a stop counts as hung if it has taken this long, and holds up a later change of its group.
+const HANG_TIMEOUT: Duration = Duration::from_secs(10);
+
+const HANGS: &str = "its state machine hangs, so its data stay: restart this server if that lasts";
+
 /// Makes the replicas on this server match the placement table.
 pub(crate) struct PlacementController {
     metadata: Arc<MetadataStore>,
@@ -57,28 +62,32 @@ impl PlacementController {
         let mut has_deleted = true;
         let mut failed = BTreeSet::new();
         let mut retried = Instant::now();
-        let mut running = BTreeMap::<GroupId, Ticket<_>>::new();
+        let mut running = BTreeMap::<GroupId, (Ticket<Result<bool, String>>, Instant)>::new();
         loop {
-            running.retain(|group, ticket| {
-                let Some(outcome) = ticket.try_take() else { return true };
-                failed.remove(group);
-                match outcome {
-                    Outcome::Applied(Ok(false)) => {}
-                    Outcome::Applied(Ok(true)) => {
-                        self.verifier.forget(*group);
-                        has_deleted = true;
+            running.retain(|group, (ticket, begun)| {
+                let outcome = ticket.try_take();
+                let reason = match &outcome {
+                    Some(Outcome::Applied(Ok(has_left))) => {
+                        if *has_left {
+                            self.verifier.forget(*group);
+                            has_deleted = true;
+                        }
+                        failed.remove(group);
+                        return false;
                     }
-                    Outcome::Applied(Err(reason)) => {
-                        failed.insert(*group);
-                        raise!(
-                            self.conditions,
-                            Kind::ReplicaNotReconciled,
-                            "cannot start or delete this server's replica of {group}, and will try again: {reason}"
-                        );
-                    }
-                    _ => _ = failed.insert(*group),
-                }
-                false
+                    Some(Outcome::Applied(Err(reason))) => reason,
+                    Some(_) if self.replicas.is_stopping() => return false,
+                    Some(_) => "it cannot start a thread",
+                    None if due.contains(group) && begun.elapsed() >= HANG_TIMEOUT => HANGS,
+                    None => return true,
+                };
+                failed.insert(*group);
+                raise!(
+                    self.conditions,
+                    Kind::ReplicaNotReconciled,
+                    "cannot start or delete this server's replica of {group}, and will try again: {reason}"
+                );
+                outcome.is_none()
             });
             due.extend(self.metadata.take_changed());
             if retried.elapsed() >= RETRY_INTERVAL {
@@ -87,7 +96,8 @@ impl PlacementController {
             }
             for group in mem::take(&mut due) {
                 if let Entry::Vacant(entry) = running.entry(group) {
-                    entry.insert(self.replicas.spawn(move |replicas| reconcile_group(replicas, group)));
+                    let ticket = self.replicas.spawn(move |replicas| reconcile_group(replicas, group));
+                    entry.insert((ticket, Instant::now()));
                 } else {
                     due.insert(group);
                 }
@@ -111,9 +121,7 @@ fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, String> 
         Ok(()) => replicas.delete_departed(group).map_err(|error| error.to_string()),
         // The replica has failed, which the watchdog reports.
         Err(ServerError::Stopped(StopReason::Panicked { .. })) => Ok(false),
-        Err(ServerError::Stopped(StopReason::Hung(_))) => {
-            Err("its state machine hangs, so its data stay: restart this server if that lasts".to_owned())
-        }
+        Err(ServerError::Stopped(StopReason::Hung(_))) => Err(HANGS.to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }

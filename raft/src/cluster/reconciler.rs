@@ -29,6 +29,12 @@ pub(crate) fn run(loops: Vec<Loop<'_>>) {
     while block_on_timeout(&mut all, INTERVAL).is_none() {}
 }
 
+/// Returns a loop that runs `task` once, and never ends.
+pub(crate) async fn once(task: impl Future<Output = ()>) {
+    task.await;
+    std::future::pending::<()>().await;
+}
+
 /// Waits until `check` returns `Some`. This needs no waker, because the thread polls all loops in each [`INTERVAL`].
 pub(super) async fn when<T>(mut check: impl FnMut() -> Option<T>) -> T {
     poll_fn(|_| check().map_or(Poll::Pending, Poll::Ready)).await

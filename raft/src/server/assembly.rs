@@ -215,7 +215,7 @@ impl StartingServer {
             reconciler::run(vec![
                 Box::pin(placement.run()),
                 Box::pin(registrar.run(&address, dir_id)),
-                Box::pin(reporter.log_readiness()),
+                Box::pin(reconciler::once(reporter.log_readiness())),
                 Box::pin(skipper.restart_unblocked()),
                 Box::pin(skipper.unblock_halted()),
                 Box::pin(membership.watch_joins(config.join_timeout)),

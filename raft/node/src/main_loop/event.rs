@@ -113,7 +113,7 @@ impl Request {
             Self::ChangeMembership(change) => change.completion.complete(Outcome::refused(reason, leader)),
             Self::TransferLeader(_, completion) => completion.complete(Outcome::refused(reason, leader)),
             Self::Snapshot(completion) | Self::Pause(_, completion) => {
-                completion.complete(Outcome::refused(reason, leader))
+                completion.complete(Outcome::refused(reason, leader));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::{
     any::type_name,
     io::{self, Read},
-    sync::mpsc,
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use super::{
 use crate::{
     BoxError, Consistency, Handle, Options, StartError, StateMachine, Ticket, UnknownCommand,
     consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn},
+    env::sync::Mutex,
     extension::{Extension, LogClock, Report, Setup, Timestamp},
     internals::call,
 };
@@ -178,10 +179,11 @@ impl<R: Replicated<Command: Send>> Handle<Typed<R>> {
     /// method returns it, or panics.
     pub fn query_command(&self, command: R::Command, consistency: Consistency) -> Ticket<Option<R::Reply>> {
         let (completion, ticket) = self.ticket();
-        let (sender, reply) = mpsc::sync_channel(1);
-        let query = Box::new(move |state: &R| drop(sender.send(state.query(&command))));
+        let reply = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&reply);
+        let query = Box::new(move |state: &R| *shared.lock() = state.query(&command));
         self.query_at(query, consistency).on_done(move |outcome| {
-            completion.complete(outcome.map(|()| reply.try_recv().ok().flatten()));
+            completion.complete(outcome.map(|()| reply.lock().take()));
         });
         ticket
     }

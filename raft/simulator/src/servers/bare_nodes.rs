@@ -420,7 +420,7 @@ impl Program {
             match ticket.try_take() {
                 _ if !Process::current().is_alive() => {}
                 Some(Outcome::Applied(contents)) => {
-                    self.context.lock().groups[0].history.on_acknowledged(number, &contents.view)
+                    self.context.lock().groups[0].history.on_acknowledged(number, &contents.view);
                 }
                 Some(Outcome::Refused(_)) => self.context.lock().groups[0].history.refused.extend([number]),
                 Some(Outcome::Unknown(_)) | None => {}

@@ -96,8 +96,6 @@ impl Reporter {
         let others = list(others);
         let together = if others.is_empty() { others } else { format!(", together with {others}") };
         info!(self.conditions.logger(), "ready for commands and reads{together}");
-        // The reconciler would end with this loop.
-        std::future::pending().await
     }
 
     /// Returns the status of this server, without waiting.

@@ -279,7 +279,7 @@ impl Check<'_> {
     /// Adds the conditions of groups that work, but need an operator.
     fn groups(&mut self) {
         for difference in self.watchdog.verifier.differences() {
-            let message = format!("a comparison has found that {difference}: {}", ADVICE);
+            let message = format!("a comparison has found that {difference}: {ADVICE}");
             self.add(&difference.group, Kind::ReplicasDiffer, message);
         }
         let leads = self.watchdog.metadata.replica.leads();

@@ -1,7 +1,7 @@
 //! Nodes that join a cluster without knowing its initial members, as they do in programs that use raft-rs.
 
 use harness::{Cluster, IoMode, Node, add_learner, add_voter, remove};
-use quorate_consensus::{Config, MemStorage, NodeId, ReadyError, StepError, UsageError};
+use quorate_consensus::{Config, HardState, MemStorage, NodeId, ReadyError, StepError, UsageError};
 
 const ELECTION: u32 = 10;
 
@@ -118,4 +118,21 @@ fn single_voter_does_not_take_a_leader_of_its_own_cluster_for_a_stranger() {
     assert!(cluster.leads(1));
     cluster.step(heartbeat);
     assert!(cluster.refused.is_empty(), "{:?}", cluster.refused);
+}
+
+#[test]
+fn founder_that_has_lost_its_changes_follows_the_leader() {
+    let mut cluster = Cluster::with_spares(1, 2);
+    cluster.elect(1);
+    let hard_state = HardState { has_lost_entries: true, ..cluster.status(1).hard_state };
+    cluster.change(1, [add_voter(2), add_voter(3)]);
+    cluster.settle();
+    cluster.succeed(1, 2);
+    cluster.propose(2, "a");
+    cluster.restore_older_disk(1, 1);
+    cluster.node(1).disk().set_hard_state(hard_state);
+    cluster.restart(1);
+    cluster.heal();
+    cluster.pass(5);
+    assert_eq!(cluster.applied(1), ["a"]);
 }

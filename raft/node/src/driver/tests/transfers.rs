@@ -1,7 +1,7 @@
 //! Transfers of leadership, on request and before a leader stops.
 
 use super::*;
-use crate::consensus::{TransferError, TransferOutcome};
+use crate::consensus::{ChangeStep, ConfChange, TransferError, TransferOutcome};
 
 impl Cluster {
     fn transfer(&mut self, id: usize, to: u64) -> Ticket<()> {
@@ -119,6 +119,25 @@ fn isolated_leader_stops_after_stop_transfer_ticks() {
     assert!(!cluster.node(1).may_stop());
     cluster.tick(1);
     assert!(cluster.node(1).may_stop());
+}
+
+#[test]
+fn stopping_voter_lets_its_group_finish_growing() {
+    let mut cluster = Cluster::new(1, &options());
+    cluster.join();
+    cluster.join();
+    cluster.cut_off.extend([2, 3]);
+    let steps = [2, 3].map(|node| ChangeStep::AddVoter(NodeId(node))).into();
+    let _ticket = cluster.change(1, &ConfChange { steps, ..ConfChange::default() });
+    cluster.node(1).begin_stop();
+    assert!(!cluster.node(1).may_stop());
+    cluster.settle();
+    assert!(cluster.node(1).raw.membership().voters.is_joint());
+    assert!(!cluster.node(1).may_stop(), "the others could elect no leader");
+    cluster.cut_off.clear();
+    cluster.tick(5);
+    assert!(cluster.node(1).may_stop());
+    assert_eq!(cluster.membership(2), "voters=[n1 n2 n3]");
 }
 
 #[test]
