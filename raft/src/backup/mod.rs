@@ -4,6 +4,7 @@
 
 mod manifest;
 mod output;
+mod stored;
 mod stream;
 mod tar;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use std::{
 pub use self::manifest::{GroupManifest, Manifest};
 pub(crate) use self::{
     output::Output,
+    stored::export_of,
     stream::{BackupWriter, CopyError, copy},
 };
 use self::{

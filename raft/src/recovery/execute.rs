@@ -11,13 +11,13 @@ use super::{
     plan::{GroupPlan, RecoveryPlan},
 };
 use crate::{
+    backup::export_of,
     consensus::{Entry, EntryId, LogIndex, Storage as _, WriteSnapshotFn},
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
     log::{DiskReader, internals::OfflineLog},
     metadata::ClusterMetadata,
-    repair::export_of,
     sessions::SystemState,
 };
 

@@ -35,6 +35,7 @@ use self::{
     voters::VoterSet,
 };
 use crate::{
+    backup::export_of,
     consensus::{Entry, EntryId, LogIndex, Membership, NodeId, Snapshot, StorageError},
     group::GroupId,
     health::{Conditions, event},
@@ -351,10 +352,4 @@ impl Repairer {
             "discarding {entries} at the end of the log of {group}, because entry {first} cannot be read: {reason}"
         );
     }
-}
-
-/// Returns the state in a stored snapshot, which must not be a checkpoint marker.
-pub(crate) fn export_of(Snapshot { last, membership, data }: Snapshot) -> Export {
-    let write = Box::new(move |output: &mut dyn io::Write| io::copy(&mut data.open()?, output).map(drop));
-    Export { last, membership, epoch: 0, write }
 }

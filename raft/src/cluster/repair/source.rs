@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::{rebuild::store_state, state_copy};
 use crate::{
+    backup::export_of,
     cluster::RESPONSE_TIMEOUT,
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
     node::{Consistency, Outcome, internals::checkpoint_index},
     protocol::{LogSummaries, ReplicaSummary},
-    repair::export_of,
     replica::Replicas,
     task::{block_on, timeout},
 };

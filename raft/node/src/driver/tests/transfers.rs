@@ -124,8 +124,9 @@ fn isolated_leader_stops_after_stop_transfer_ticks() {
 #[test]
 fn stopping_voter_lets_its_group_finish_growing() {
     let mut cluster = Cluster::new(1, &options());
-    cluster.join();
-    cluster.join();
+    for id in [2, 3] {
+        cluster.nodes.push(node(NodeId(id), &MemStorage::with_voters([NodeId(1)]), &options()));
+    }
     cluster.cut_off.extend([2, 3]);
     let steps = [2, 3].map(|node| ChangeStep::AddVoter(NodeId(node))).into();
     let _ticket = cluster.change(1, &ConfChange { steps, ..ConfChange::default() });
