@@ -7,7 +7,10 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Admin, ClusterStatus, ReplicaStatus, rpc, rpc::Rpc as _};
+use super::{
+    Admin, ClusterStatus, ReplicaStatus,
+    rpc::{self, Rpc as _},
+};
 use crate::{
     NodeId,
     client::RpcError,

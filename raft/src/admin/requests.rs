@@ -8,15 +8,14 @@ use std::{
 };
 
 use super::{
-    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused, rpc,
-    rpc::Rpc,
+    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused,
+    rpc::{self, Rpc},
 };
 use crate::{
-    NodeId, backup,
-    backup::{CopyError, Manifest, Output},
+    NodeId,
+    backup::{self, CopyError, Manifest, Output},
     client::{ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
-    env,
-    env::{Instant, thread},
+    env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
     node::{Outcome, RefusalReason, internals::Completion},
@@ -39,7 +38,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_m
 pub(crate) trait LocalServer: Send + Sync {
     fn id(&self) -> ServerId;
 
-    /// Serves a request that needs neither the disk nor a connection of its own.
+    /// Serves a request that needs no connection of its own. Only a promise to skip may block.
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response>;
 
     fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError>;

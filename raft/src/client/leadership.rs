@@ -3,13 +3,9 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
-    env::thread,
     node::leadership::{LeadershipChange, LeadershipChanges},
     replica::ReplicaSlot,
 };
-
-/// The interval at which [`GroupLeadership`] checks whether the group has a replica on this server again.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An iterator that tells when this server leads a group, returned by [`Group::leadership`](super::Group::leadership). It
 /// is like [`LeadershipChanges`], but continues if the group's replica is restarted, or leaves this server and comes back.
@@ -56,7 +52,7 @@ impl Iterator for GroupLeadership {
             }
             self.follow_replica()?;
             if self.changes.is_none() {
-                thread::sleep(POLL_INTERVAL);
+                self.slot.as_ref()?.wait_for_replica(Duration::MAX, |it| it.node.stop_reason().is_none());
             }
         }
     }

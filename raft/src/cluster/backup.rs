@@ -17,8 +17,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
-    io::{Read as _, Write},
+    io::{self, Read as _, Write},
     sync::Arc,
     time::Duration,
 };
@@ -29,8 +28,7 @@ use crate::{
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
     client::Download,
     consensus::WriteSnapshotFn,
-    env,
-    env::{Instant, thread},
+    env::{self, Instant, thread},
     group::GroupId,
     health::Kind,
     metadata::ServerId,

@@ -14,7 +14,7 @@ use super::{
     reconciler::{pause, tick},
 };
 use crate::{
-    admin::{rpc, rpc::Rpc as _},
+    admin::rpc::{self, Rpc as _},
     client::ConnectionPool,
     env,
     metadata::ServerId,

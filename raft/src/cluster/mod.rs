@@ -1,7 +1,7 @@
 //! What a server does as a member of its cluster, besides running replicas.
 //!
 //! Three **services** own what is shared: [`Replicas`](crate::replica::Replicas), [`MetadataStore`] and
-//! [`Peers`]. Each other module has a **controller** with its own state, which holds only the services that it
+//! [`Peers`]. The rest is done by **controllers**, each of which has private state, and holds only what it
 //! uses. A service never calls a controller. `docs/ARCHITECTURE.md` lists them all.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
@@ -50,8 +50,7 @@ pub(crate) use self::{
 };
 use crate::{
     admin::AdminError,
-    env,
-    env::{Instant, thread},
+    env::{self, Instant, thread},
     replica::Replica,
     util::backoff::Backoff,
 };

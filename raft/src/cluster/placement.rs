@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A start or a stop counts as hung if it has taken this long, and holds up a later change of its group.
 const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
-const HANGS: &str = "its state machine hangs, so its data stay: restart this server if that lasts";
+const HANGS: &str = "its state machine hangs or is slow, and its data stay until that has ended";
 
 /// Makes the replicas on this server match the placement table.
 pub(crate) struct PlacementController {
@@ -48,6 +48,7 @@ impl PlacementController {
         }
     }
 
+    /// Begins by making the metadata current, for which other controllers wait too.
     pub(crate) async fn run(&self) {
         // An outdated table may lack a replica that was moved to this server.
         while !self.metadata.has_synced() {
@@ -120,7 +121,12 @@ fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, String> 
     match replicas.reconcile(group) {
         Ok(()) => replicas.delete_departed(group).map_err(|error| error.to_string()),
         // The replica has failed, which the watchdog reports.
-        Err(ServerError::Stopped(StopReason::Panicked { .. })) => Ok(false),
+        Err(ServerError::Stopped(panic @ StopReason::Panicked { .. })) => {
+            if group == GroupId::MAIN {
+                replicas.fail(&panic);
+            }
+            Ok(false)
+        }
         Err(ServerError::Stopped(StopReason::Hung(_))) => Err(HANGS.to_owned()),
         Err(error) => Err(error.to_string()),
     }

@@ -11,7 +11,10 @@ use super::{
     reconciler::{pause, tick, tick_with},
 };
 use crate::{
-    admin::{AdminError, BlockedOn, refused, rpc, rpc::Rpc as _},
+    admin::{
+        AdminError, BlockedOn, refused,
+        rpc::{self, Rpc as _},
+    },
     consensus::NodeId,
     env,
     group::GroupId,
@@ -55,9 +58,11 @@ impl Skipper {
             self.metadata.commit_one(MetadataCommand::Groups(skip)).map(|_| None)
         })?;
         // The command is skipped even if this server cannot restart its replica.
-        let _is_running = self.metadata.retry(GRACE_PERIOD, |_| {
-            self.replicas.failures.of(group).is_none_or(|failure| failure.index != index).then_some(Ok(()))
-        });
+        if let Some(slot) = self.replicas.slot(group)
+            && self.replicas.failures.of(group).is_some()
+        {
+            slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(index));
+        }
         Ok(())
     }
 

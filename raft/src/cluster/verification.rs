@@ -4,7 +4,7 @@
 //! fetches those of the others, and remembers the result in memory. After a restart, its replicas are compared again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
@@ -27,6 +27,9 @@ use crate::{
 
 /// The maximum number of differences in a status and in the metrics.
 const DIFFERENCES_MAX: usize = 20;
+
+/// The maximum number of comparisons in progress.
+const RUNNING_MAX: usize = 64;
 
 /// What an operator must do about a difference.
 pub(super) const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run \
@@ -105,9 +108,11 @@ impl Verifier {
         loop {
             fresh.extend(self.replicas.digests.take_fresh());
             fresh.retain(|group| {
-                let Entry::Vacant(entry) = running.entry(*group) else { return true };
-                entry.insert(Box::pin(self.compare(*group)));
-                false
+                let must_wait = running.len() >= RUNNING_MAX || running.contains_key(group);
+                if !must_wait {
+                    running.insert(*group, Box::pin(self.compare(*group)));
+                }
+                must_wait
             });
             tick_with(&mut running).await;
         }

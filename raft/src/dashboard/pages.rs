@@ -19,8 +19,7 @@ use crate::{
     cluster::{MetadataStore, Reporter},
     env::{Instant, random_u64, unix_millis},
     health::Condition,
-    metrics,
-    metrics::Metrics,
+    metrics::{self, Metrics},
 };
 
 const JSON: &str = "application/json; charset=utf-8";

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{group::GroupId, metadata::ServerId};
 
-/// A request that needs the role of an admin. Each names the type of the [value](super::Response::Value) that answers it.
+/// A request that needs the role of an admin. `admin/rpc.rs` has the types of the replies.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     /// Returns the `ServerStatus`.

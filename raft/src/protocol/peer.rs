@@ -12,7 +12,7 @@ use crate::{
     metadata::{InitialMember, InitialMembers, NewMember, ServerId},
 };
 
-/// A request that needs the role of a server. Each names the type of the [value](super::Response::Value) that answers it.
+/// A request that needs the role of a server. `admin/rpc.rs` has the types of the replies.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
     /// Exchanges the states in the bootstrap of a cluster, and the times of the clocks. `from` is the address of the sender.

@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{
     backup::export_of,
-    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, Snapshot, StorageError},
+    consensus::{Entry, EntryId, LogIndex, Membership, NodeId, StorageError},
     group::GroupId,
     health::{Conditions, event},
     log::{

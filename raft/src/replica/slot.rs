@@ -6,6 +6,8 @@
 //!                                         └──► Hung ───────► Absent
 //! ```
 //!
+//! After an error, or if the replica must not run yet, a start leads back to `Absent`.
+//!
 //! A start and a stop run code of the user, and may take any time. So the lock is held only for a transition.
 //! The thread that has set `Starting` or `Stopping` also sets the next state, and others wait for that.
 
@@ -29,7 +31,7 @@ use crate::{
     typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
 
-/// How long the end of a slot waits for a start or a stop on another thread.
+/// How long [`ReplicaSlot::join`] waits for a start or a stop on another thread.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const HUNG: StopReason = StopReason::Hung(Component::StateMachine);
@@ -43,7 +45,7 @@ pub(crate) struct ReplicaSlot {
     /// Only a start locks this. The initial state need not be `Sync`.
     pub(super) open: Mutex<Box<OpenState>>,
     life: Mutex<Life>,
-    settled: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Default)]
@@ -65,8 +67,9 @@ enum SlotState {
     /// Stopped while a repair or a rebuild replaces its data.
     Suspended,
     /// The state has outlived its node, and may still write. Nothing may open or delete its directory.
-    Hung(Weak<()>),
-    /// The state has panicked in the start, and would do so again.
+    /// The stop has not failed if it was called by the state itself, and so could not wait.
+    Hung(Weak<()>, Result<(), StopReason>),
+    /// The state has panicked in the start, and would do so again. This ends when the replica leaves.
     Failed(StopReason),
 }
 
@@ -110,7 +113,7 @@ impl ReplicaSlot {
             config,
             open: Mutex::new(open),
             life: Mutex::default(),
-            settled: Condvar::new(),
+            changed: Condvar::new(),
         }
     }
 
@@ -118,6 +121,14 @@ impl ReplicaSlot {
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
         let SlotState::Running(running) = &self.life.lock().state else { return None };
         Some(Arc::clone(&running.replica))
+    }
+
+    /// Waits until a replica that `is_wanted` has started, the slot is closed, or `timeout` is over.
+    pub(crate) fn wait_for_replica(&self, timeout: Duration, is_wanted: impl Fn(&Replica) -> bool) {
+        let must_wait = |life: &mut Life| {
+            life.closed.is_none() && !matches!(&life.state, SlotState::Running(it) if is_wanted(&it.replica))
+        };
+        self.changed.wait_while_for(&mut self.life.lock(), must_wait, timeout);
     }
 
     /// Returns the replica that runs, or has run last, unless this is a named group.
@@ -163,7 +174,7 @@ impl ReplicaSlot {
                 }
                 (SlotState::Failed(_), None) => life.state = SlotState::Absent,
                 (SlotState::Failed(reason), _) => return Err(ServerError::Stopped(reason.clone())),
-                (SlotState::Hung(_), _) => return Err(ServerError::Stopped(HUNG)),
+                (SlotState::Hung(..), _) => return Err(ServerError::Stopped(HUNG)),
                 _ => break,
             }
         }
@@ -195,6 +206,7 @@ impl ReplicaSlot {
     pub(super) fn close(&self, reason: CallError) {
         let is_removed = matches!(reason, CallError::GroupRemoved);
         self.life.lock().closed.get_or_insert(reason);
+        self.changed.notify_all();
         match self.replica() {
             // Nobody is left to take its leadership.
             Some(replica) if is_removed => replica.node.fail(StopReason::Requested),
@@ -215,8 +227,8 @@ impl ReplicaSlot {
     fn settle(&self, timeout: Duration) -> MutexGuard<'_, Life> {
         let mut life = self.life.lock();
         let is_busy = |life: &mut Life| matches!(life.state, SlotState::Starting | SlotState::Stopping);
-        self.settled.wait_while_for(&mut life, is_busy, timeout);
-        if matches!(&life.state, SlotState::Hung(state) if state.strong_count() == 0) {
+        self.changed.wait_while_for(&mut life, is_busy, timeout);
+        if matches!(&life.state, SlotState::Hung(state, _) if state.strong_count() == 0) {
             life.state = SlotState::Absent;
         }
         life
@@ -230,7 +242,7 @@ impl ReplicaSlot {
         life.state = SlotState::Starting;
         let started = unlocked(life, || catch_unwind(AssertUnwindSafe(start)));
         life.state = SlotState::Absent;
-        self.settled.notify_all();
+        self.changed.notify_all();
         match started {
             Ok(started) => {
                 let Some(running) = started? else { return Ok(()) };
@@ -253,8 +265,11 @@ impl ReplicaSlot {
     }
 
     fn stop(&self, life: &mut MutexGuard<'_, Life>, waits: bool) -> Result<(), StopReason> {
-        if matches!(life.state, SlotState::Starting | SlotState::Stopping | SlotState::Hung(_)) {
+        if matches!(life.state, SlotState::Starting | SlotState::Stopping) {
             return Err(HUNG);
+        }
+        if let SlotState::Hung(_, stopped) = &life.state {
+            return stopped.clone();
         }
         // From now on, requests go to other servers.
         let before = mem::replace(&mut life.state, SlotState::Stopping);
@@ -270,8 +285,12 @@ impl ReplicaSlot {
             }
             stopped
         });
-        life.state = if state.strong_count() == 0 { SlotState::Absent } else { SlotState::Hung(state) };
-        self.settled.notify_all();
+        life.state = if state.strong_count() == 0 {
+            SlotState::Absent
+        } else {
+            SlotState::Hung(state, stopped.clone())
+        };
+        self.changed.notify_all();
         stopped
     }
 }

@@ -1,5 +1,5 @@
 //! The versions of the states on this server. They are not stored: a replica finds them in its snapshot and its log.
-//! [`upgrade`](crate::cluster) explains how the servers agree on a new version.
+//! `cluster/upgrade.rs` explains how the servers agree on a new version.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
 //! Dispatches the requests to a server that belongs to a cluster. [`RpcService`] decides where a request runs, and
-//! [`Dispatcher`] answers those that need neither the disk nor a download.
+//! [`Dispatcher`] answers those that go to controllers, except downloads.
 
 use std::{
-    io,
-    io::Write,
+    io::{self, Write},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -11,12 +10,14 @@ use std::{
 use super::{
     admission::RequestKind,
     downloads::Downloads,
-    group_service,
-    group_service::HEAD_BYTES,
+    group_service::{self, HEAD_BYTES},
     requests::{NextStep, Service},
 };
 use crate::{
-    admin::{LocalServer, rpc, rpc::Rpc as _},
+    admin::{
+        LocalServer,
+        rpc::{self, Rpc as _},
+    },
     backup::{CopyError, Manifest},
     client::{ConnectionPool, Forwarder},
     cluster::{

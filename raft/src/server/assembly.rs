@@ -227,7 +227,8 @@ impl StartingServer {
                 Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
                 Box::pin(async { drop(stopped.await) }),
             ]);
-            drop((lifecycle, in_use));
+            // Nothing of the user may outlive the stop.
+            drop((placement, reporter, skipper, membership, upgrader, verifier, lifecycle, in_use));
         })?;
         Ok(dispatcher)
     }

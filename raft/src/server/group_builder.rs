@@ -98,7 +98,8 @@ impl GroupBuilder {
     /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
     ///
     /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure). Other groups
-    /// continue. [`Group::status`] tells the reason.
+    /// continue. [`Group::status`] tells the reason. If it panics while a replica that has moved here starts,
+    /// that is not tried again before the next start of the server, and the condition `stopped` says so.
     ///
     /// # Errors
     /// [`ServerError`], whose message says what to do.

@@ -15,8 +15,7 @@ use quorate::{
     log::{DiskLog, DiskOptions, DiskStorage},
     node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
     transport::{Inbox as _, Transport},
-    typed,
-    typed::OnDiskStateMachine as _,
+    typed::{self, OnDiskStateMachine as _},
 };
 
 use super::{

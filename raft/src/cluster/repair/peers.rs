@@ -10,7 +10,7 @@ use std::{
 
 use super::state_copy;
 use crate::{
-    admin::{rpc, rpc::Rpc as _},
+    admin::rpc::{self, Rpc as _},
     client::{Connection, ConnectionPool},
     cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},

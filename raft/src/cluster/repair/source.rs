@@ -1,6 +1,9 @@
 //! Gives another server what it needs for a repair. These functions read the disk, so they may block.
 
-use std::{io, io::Write, sync::Arc};
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 

@@ -19,8 +19,7 @@ use super::{
 use crate::{
     NodeId,
     admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
-    env,
-    env::{Instant, sync::Mutex},
+    env::{self, Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind},
     metadata::{Member, MemberState, Placement, ServerId},

@@ -1,4 +1,4 @@
-//! Uses the disk regularly, so that a fault shows on an idle server too.
+//! Finds faults of the disk, and measures its usage.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 

@@ -223,7 +223,11 @@ impl Check<'_> {
             let name = &placement.name;
             let slot = replicas.slot(group);
             if let Some(reason) = slot.as_ref().and_then(|slot| slot.failure()) {
-                self.add(name, Kind::Stopped, format!("this replica cannot start, and has {reason}"));
+                self.add(
+                    name,
+                    Kind::Stopped,
+                    format!("this replica does not start before the server is restarted, and has {reason}"),
+                );
             } else if slot.is_some() || !metadata.has_synced() {
                 // A program cannot start its groups before the metadata are current.
                 self.add(name, Kind::CatchingUp, "this replica has not been started yet".to_owned());

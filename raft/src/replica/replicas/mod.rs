@@ -56,8 +56,9 @@ pub(crate) struct Replicas {
     /// `None` for a server that is alone and does not listen for others.
     transport: Option<TcpTransport>,
     states: StateDirs,
-    /// The threads for reads in the background, and those that start and stop replicas.
+    /// The threads for reads in the background.
     read_threads: Arc<BlockingPool>,
+    /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
 }
@@ -232,7 +233,7 @@ impl Replicas {
     }
 
     /// Runs `work` on another thread, so that a slow state delays only its own group. If there is no thread,
-    /// the ticket is refused.
+    /// or the server stops, the ticket is refused.
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
@@ -240,8 +241,9 @@ impl Replicas {
         let (completion, ticket) = Completion::ticket();
         let replicas = Arc::clone(self);
         let _started = self.threads.run(Box::new(move || {
-            if let Some(_in_use) = replicas.use_directory() {
+            if let Some(in_use) = replicas.use_directory() {
                 completion.complete(Outcome::Applied(work(&replicas)));
+                drop((replicas, in_use));
             }
         }));
         ticket
