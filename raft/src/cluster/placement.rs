@@ -83,6 +83,7 @@ impl PlacementController {
                     None => return true,
                 };
                 failed.insert(*group);
+                let group = self.metadata.describe(*group);
                 raise!(
                     self.conditions,
                     Kind::ReplicaNotReconciled,
@@ -122,9 +123,7 @@ fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, String> 
         Ok(()) => replicas.delete_departed(group).map_err(|error| error.to_string()),
         // The replica has failed, which the watchdog reports.
         Err(ServerError::Stopped(panic @ StopReason::Panicked { .. })) => {
-            if group == GroupId::MAIN {
-                replicas.fail(&panic);
-            }
+            replicas.on_start_failed(group, &panic);
             Ok(false)
         }
         Err(ServerError::Stopped(StopReason::Hung(_))) => Err(HANGS.to_owned()),

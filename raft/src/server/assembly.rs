@@ -80,8 +80,10 @@ impl Threads {
         }
         // This also interrupts the downloads of repairs and rebuilds.
         self.peers.close();
-        // If the disk hangs, the directory stays locked.
-        let has_ended = self.released.take().is_none_or(|released| released.wait(DISK_STOP_TIMEOUT));
+        // If a part hangs, the directory stays locked. One that has used up its time gets little more.
+        let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
+        let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { DISK_STOP_TIMEOUT };
+        let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
         self.repairs.stop(DISK_STOP_TIMEOUT);
         logging::flush();
         stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })

@@ -11,9 +11,9 @@ use crate::{
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, MetadataCommand},
-    node::internals::ThreadRole,
+    node::{StopReason, internals::ThreadRole},
     replica::{GroupConfig, ReplicaSlot, Replicas},
-    typed::State,
+    typed::{CallError, State},
 };
 
 /// The maximum length of a group's name in bytes.
@@ -125,10 +125,11 @@ impl GroupBuilder {
         let open = |(name, group): (&String, GroupId)| {
             let slot =
                 self.replicas.register(ReplicaSlot::new(group, name, self.config.clone(), state(name)))?;
-            if slot.ended().is_some() {
-                return Err(removed_meanwhile(name));
+            match slot.ended() {
+                None => Ok(Group::local(slot, &self.pool)),
+                Some(CallError::GroupRemoved) => Err(removed_meanwhile(name)),
+                Some(_) => Err(ServerError::Stopped(StopReason::Requested)),
             }
-            Ok(Group::local(slot, &self.pool))
         };
         self.names.iter().zip(groups).map(open).collect()
     }

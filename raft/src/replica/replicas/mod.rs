@@ -219,11 +219,16 @@ impl Replicas {
                 slot.state_type.name, state_type.name
             )));
         }
+        // An earlier start may take long, and the handles do not need to wait for it.
+        let is_new = Arc::ptr_eq(&slot, &new);
+        if !is_new && !slot.is_empty() {
+            return Ok(slot);
+        }
         self.versions.register_type(state_type);
         self.versions.register(group, state_type.version);
         let Err(mut error) = self.reconcile(group) else { return Ok(slot) };
         // The handles of an earlier start still use the slot.
-        if Arc::ptr_eq(&slot, &new) && slot.is_empty() {
+        if is_new && slot.is_empty() {
             self.slots.write().remove(&group);
         }
         if let ServerError::ProgramTooOld(reason) = &mut error {
@@ -270,7 +275,7 @@ impl Replicas {
     pub(crate) fn suspend(&self, group: GroupId) -> Option<Suspended<'_>> {
         let slot = self.slot(group)?;
         let in_use = self.use_directory()?;
-        let was_running = slot.suspend().inspect_err(|hung| self.on_restart_failed(group, hung)).ok()?;
+        let was_running = slot.suspend().inspect_err(|hung| self.on_start_failed(group, hung)).ok()?;
         was_running.then(|| Suspended { replicas: self, slot, _in_use: in_use })
     }
 
@@ -279,16 +284,19 @@ impl Replicas {
         drop(self.suspend(group));
     }
 
-    fn on_restart_failed(&self, group: GroupId, reason: &StopReason) {
+    /// Logs why a replica does not start. Without its main group, the server stops.
+    pub(crate) fn on_start_failed(&self, group: GroupId, reason: &StopReason) {
         let what = self.metadata.describe(group);
-        error!(self.conditions.logger(), "the replica of {what} cannot be restarted, and has {reason}");
+        error!(self.conditions.logger(), "the replica of {what} cannot be started, and has {reason}");
         let is_exhausted =
             matches!(reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
         if group == GroupId::MAIN && !is_exhausted {
             self.fail(reason);
         }
-        // The reconciler tries again if that may help.
-        self.metadata.mark_changed(group);
+        if !matches!(reason, StopReason::Panicked { .. }) {
+            // The reconciler tries again.
+            self.metadata.mark_changed(group);
+        }
     }
 
     /// Deletes the data of the group's replicas that have left this server, and returns whether there are
@@ -358,7 +366,7 @@ impl Drop for Suspended<'_> {
             Err(ServerError::Node(error)) => error.into(),
             Err(error) => StateError::new(error).into(),
         };
-        self.replicas.on_restart_failed(group, &reason);
+        self.replicas.on_start_failed(group, &reason);
     }
 }
 

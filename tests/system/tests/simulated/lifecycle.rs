@@ -230,6 +230,17 @@ fn group_is_removed_while_a_state_hangs_in_drop() {
 }
 
 #[test]
+fn second_start_does_not_wait_for_a_state_that_hangs_in_open() {
+    simulate(|| {
+        let cluster = Cluster::start(Book::open);
+        let _hold = cluster.hang_in(Step::Open);
+        let start = || cluster.servers[2].group("books").start(OnDisk::new(Book::open));
+        let books = takes(Duration::ZERO..SECOND, start).unwrap();
+        assert_eq!(books.call(add("word")), Ok(2));
+    });
+}
+
+#[test]
 fn stop_reports_a_state_that_hangs_in_restore() {
     simulate(|| stop_while_state_hangs(Step::Restore));
 }
