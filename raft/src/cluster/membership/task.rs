@@ -123,6 +123,10 @@ impl<'a> MembershipTask<'a> {
                 continue;
             }
             let (step, problems) = self.plan(&desired, &status).await;
+            // The probes take time. A server that was removed meanwhile has no groups left to catch up in.
+            if desired_members(&self.metadata.snapshot(), self.replica.group) != Some(desired) {
+                continue;
+            }
             match step {
                 Step::Change { voters, learners } => {
                     self.change(&status.membership, &voters, &learners).await?;

@@ -290,8 +290,7 @@ fn state_that_panics_in_open_after_a_move_is_opened_once() {
 }
 
 /// Delays all messages between the machines 1 to 3, so that a test can observe each configuration.
-fn add_latency() {
-    let latency = 20 * MILLISECOND;
+fn add_latency(latency: Duration) {
     for from in 1..=3 {
         for to in 1..=3 {
             let link = Link { min_latency: latency, max_latency: latency, ..Link::default() };
@@ -317,7 +316,7 @@ fn stop_lets_a_group_finish_growing_from_one_voter() {
             let starting = start_on_machine::<Words>(&machine, |builder| builder.join(ON_MACHINES[0]));
             starting.join().unwrap().unwrap()
         });
-        add_latency();
+        add_latency(20 * MILLISECOND);
         let starting = others.each_ref().map(|other| other.spawn(|server| start_on(server, "orders")));
         // The others do not know yet that this change is committed.
         first.run(move |server| stop_when(server, &orders, |it| it.voters.incoming.nodes().len() == 3));
@@ -332,7 +331,7 @@ fn stop_lets_the_only_replica_of_a_group_finish_its_move() {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let [on_first, on_second, _on_third] =
             servers.each_ref().map(|it| it.run(|server| place_on(server, "orders", &["n1"])));
-        add_latency();
+        add_latency(20 * MILLISECOND);
         servers[0].run(move |server| {
             assert_eq!(on_first.call(add("word")), Ok(1));
             let _moving = server.admin().group("orders").replica("n1").move_to("n2");
@@ -340,4 +339,27 @@ fn stop_lets_the_only_replica_of_a_group_finish_its_move() {
         });
         assert_eq!(servers[1].run(move |_| on_second.call(add("word"))), Ok(2));
     });
+}
+
+#[test]
+fn joiner_that_is_removed_while_its_leader_probes_it_gets_no_vote() {
+    // A round of probes takes about two seconds, and only its first request matters.
+    for step in 0..7 {
+        simulate(move || {
+            let log = Log::default();
+            let logger = log.logger();
+            let first = start_on_machine::<Words>(&machine(1), move |builder| builder.logger(logger.clone()));
+            let first = first.join().unwrap().unwrap();
+            first.run(|server| server.call(add("held"))).unwrap();
+            let hold = Hold::new("held");
+            let joiner = start_on_machine::<Words>(&machine(2), |builder| builder.join(ON_MACHINES[0]));
+            let _joiner = joiner.join().unwrap().unwrap();
+            wait_until("its state hangs", || hold.calls() > 0);
+            add_latency(200 * MILLISECOND);
+            sleep(SECOND + step * 300 * MILLISECOND);
+            first.run(|server| server.admin().remove("n2").wait(TIMEOUT)).unwrap();
+            assert!(!log.lines().iter().any(|(_, line)| line.contains("voters=[n1 n2]")));
+            drop(hold);
+        });
+    }
 }
