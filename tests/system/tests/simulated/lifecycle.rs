@@ -343,8 +343,8 @@ fn stop_lets_the_only_replica_of_a_group_finish_its_move() {
 
 #[test]
 fn joiner_that_is_removed_while_its_leader_probes_it_gets_no_vote() {
-    // A round of probes takes about two seconds, and only its first request matters.
-    for step in 0..7 {
+    // The removal must fall into the first request of a probe, within the three seconds of a short round.
+    for step in 0..8 {
         simulate(move || {
             let log = Log::default();
             let logger = log.logger();
@@ -355,8 +355,8 @@ fn joiner_that_is_removed_while_its_leader_probes_it_gets_no_vote() {
             let joiner = start_on_machine::<Words>(&machine(2), |builder| builder.join(ON_MACHINES[0]));
             let _joiner = joiner.join().unwrap().unwrap();
             wait_until("its state hangs", || hold.calls() > 0);
-            add_latency(200 * MILLISECOND);
-            sleep(SECOND + step * 300 * MILLISECOND);
+            add_latency(100 * MILLISECOND);
+            sleep(step * 150 * MILLISECOND);
             first.run(|server| server.admin().remove("n2").wait(TIMEOUT)).unwrap();
             assert!(!log.lines().iter().any(|(_, line)| line.contains("voters=[n1 n2]")));
             drop(hold);
