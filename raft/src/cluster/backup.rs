@@ -59,7 +59,8 @@ impl Backups {
 
     /// Copies all groups that are available, after it has waited for the others.
     fn take_cut(&self) -> Result<(Sources, Cut), String> {
-        let (begin, mut backoff) = (Instant::now(), Backoff::new(BACKOFF.0, BACKOFF.1, env::random_u64()));
+        let begin = Instant::now();
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1, env::random_u64());
         loop {
             let waited = begin.elapsed();
             let servers = block_on(self.peers.running_servers(self.servers()));
@@ -173,7 +174,8 @@ impl Backups {
     /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
     async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<ServerId>) -> Sources {
         let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
-        let (mut sources, own) = (Sources { unavailable, ..Sources::default() }, self.metadata.server);
+        let mut sources = Sources { unavailable, ..Sources::default() };
+        let own = self.metadata.server;
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
             let mut groups: Vec<_> = sources.unavailable.keys().copied().collect();
             // A restore needs the metadata before all other groups.
@@ -357,7 +359,8 @@ impl Backups {
         let tickets: Vec<_> =
             replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
         // A replica answers after half of the time, unless its state machine blocks it.
-        let (mut end, mut committed) = (sleep(time * 5 / 8), Vec::new());
+        let mut end = sleep(time * 5 / 8);
+        let mut committed = Vec::new();
         for (group, ticket) in tickets {
             committed.extend(
                 until(&mut end, ticket).await.and_then(Outcome::applied).map(|index| (group, index.0)),
@@ -370,12 +373,14 @@ impl Backups {
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
         let begin = |group: &GroupId| Some((*group, self.replicas.get(*group)?.node.export()));
         let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
-        let (mut end, mut exports) = (sleep(TIMEOUT), Vec::new());
+        let mut end = sleep(TIMEOUT);
+        let mut exports = Vec::new();
         for (group, ticket) in tickets {
             let problem = match until(&mut end, ticket).await {
                 Some(Outcome::Applied(Export { last, write, .. })) => {
-                    let (index, term, state_version) =
-                        (last.index.0, last.term.0, self.replicas.versions.active(group));
+                    let index = last.index.0;
+                    let term = last.term.0;
+                    let state_version = self.replicas.versions.active(group);
                     let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
                     exports.push((manifest, write));
                     continue;

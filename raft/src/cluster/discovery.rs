@@ -62,7 +62,8 @@ impl Discovery {
     /// Returns whether this server has a leader, and is connected to all others at the addresses in the table.
     fn has_found_all(&self) -> bool {
         let Some(transport) = &self.peers.transport else { return true };
-        let (listed, connected) = (self.metadata.listed_addresses(), transport.connected_peers());
+        let listed = self.metadata.listed_addresses();
+        let connected = transport.connected_peers();
         self.metadata.has_leader()
             && listed == self.metadata.addresses()
             && listed.keys().all(|node| *node == self.metadata.server || connected.contains(&node.node_id()))

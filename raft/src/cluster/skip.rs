@@ -52,7 +52,8 @@ impl Skipper {
             }
             // Ask first without a promise, so that a skip that is not possible holds no replica back.
             self.ask_replicas(group, &placement, index, None)?;
-            let (round, generation) = (placement.skip_round, placement.generation);
+            let round = placement.skip_round;
+            let generation = placement.generation;
             let left = self.ask_replicas(group, &placement, index, Some(round))?;
             let skip = GroupChange::Skip(Skip { group, index, round, generation, left });
             self.metadata.commit_one(MetadataCommand::Groups(skip)).map(|_| None)
@@ -79,7 +80,8 @@ impl Skipper {
             let request = rpc::PromiseSkip(group, index, round);
             (node, self.peers.send(ServerId::of(node), request, PROBE_TIMEOUT).await)
         };
-        let (mut members, mut waiting) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut waiting = Vec::new();
         for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
             match response {
                 Ok(promise @ Response::Value(_)) => {
@@ -122,7 +124,8 @@ impl Skipper {
     }
 
     fn check_not_applied(&self, group: GroupId, index: u64) -> Result<Vec<NodeId>, Rejection> {
-        let (server, replica) = (self.metadata.server, self.replicas.running(group));
+        let server = self.metadata.server;
+        let replica = self.replicas.running(group);
         let waits = |reason: &str| Err(Rejection::InProgress(format!("{server} {reason}")));
         let has_applied = |advice: &str| {
             Err(Rejection::Failed(format!(

@@ -95,7 +95,8 @@ impl Upgrader {
         if !self.metadata.sync().await {
             return Some("the metadata have no leader".to_owned());
         }
-        let (versions, groups) = (&self.replicas.versions, self.outdated_groups());
+        let versions = &self.replicas.versions;
+        let groups = self.outdated_groups();
         let known = versions.support(&groups).into_iter().map(|support| support.known);
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
         let mut servers: BTreeMap<ServerId, Vec<GroupId>> = BTreeMap::new();

@@ -110,7 +110,8 @@ impl Digests {
     /// Takes the group that has been due for longest. A group that this server does not lead waits for one more
     /// interval, because its leader usually compares it first.
     pub(crate) fn take_due(&self, leads: impl Fn(GroupId) -> bool) -> Option<GroupId> {
-        let (interval, now) = (self.interval?, self.after(Duration::ZERO));
+        let interval = self.interval?;
+        let now = self.after(Duration::ZERO);
         let is_overdue = |time: u64| now >= time.saturating_add(millis(interval));
         let mut due: Vec<_> = {
             let State { due, without_digest, computing, pause_end, .. } = &mut *self.state.lock();
@@ -184,7 +185,8 @@ impl Digests {
         let begin = Instant::now();
         let view =
             catch_unwind(AssertUnwindSafe(|| user.view())).unwrap_or_else(|_| Err("it has panicked".into()));
-        let (viewing, digests) = (begin.elapsed(), Arc::clone(self));
+        let viewing = begin.elapsed();
+        let digests = Arc::clone(self);
         let compute = move || {
             let begin = Instant::now();
             let digest = catch_unwind(AssertUnwindSafe(|| (state_type.digest)(&*view?)));

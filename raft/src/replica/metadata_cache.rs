@@ -150,8 +150,8 @@ impl MetadataCache {
         // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
         if !group.is_named() {
             let has_left = self.has_synced() && metadata.groups.last_replica_on(group, self.server).is_some();
-            let (initial_members, system) =
-                (self.initial_members.membership(), SystemState::new(self.initial_members.epoch(), 1));
+            let initial_members = self.initial_members.membership();
+            let system = SystemState::new(self.initial_members.epoch(), 1);
             return (!has_left).then_some(ReplicaSpec {
                 node: self.server.node_id(),
                 initial_members,
@@ -160,7 +160,8 @@ impl MetadataCache {
             });
         }
         let placement = metadata.groups.group(group)?;
-        let (node, initial_members) = (placement.replica_on(self.server)?, placement.initial_members());
+        let node = placement.replica_on(self.server)?;
+        let initial_members = placement.initial_members();
         // This distributes the first leaders of many groups among the servers.
         let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
         let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);

@@ -85,8 +85,9 @@ impl Replica {
             return refusal;
         }
         let (completion, result) = Completion::ticket();
-        let (job, threads, node) =
-            (Job { read, completion }, Arc::clone(&self.read_threads), self.node.clone());
+        let job = Job { read, completion };
+        let threads = Arc::clone(&self.read_threads);
+        let node = self.node.clone();
         let query = ReplicaQuery(Box::new(move |state, watchers| {
             // Register on the thread of the state machine, so that no change can happen in between.
             watcher.into_iter().for_each(|watcher| watchers.add(watcher));

@@ -44,12 +44,12 @@ pub(crate) struct ReplicaSlot {
     pub(super) config: GroupConfig,
     /// Only a start locks this. The initial state need not be `Sync`.
     pub(super) open: Mutex<Box<OpenState>>,
-    life: Mutex<Life>,
+    status: Mutex<SlotStatus>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct Life {
+struct SlotStatus {
     state: SlotState,
     /// Why the group refuses all requests on this server. No replica starts then, but one may still run.
     closed: Option<CallError>,
@@ -112,44 +112,45 @@ impl ReplicaSlot {
             state_type,
             config,
             open: Mutex::new(open),
-            life: Mutex::default(),
+            status: Mutex::default(),
             changed: Condvar::new(),
         }
     }
 
     /// Returns the replica on this server, if there is one.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
-        let SlotState::Running(running) = &self.life.lock().state else { return None };
+        let SlotState::Running(running) = &self.status.lock().state else { return None };
         Some(Arc::clone(&running.replica))
     }
 
     /// Waits until a replica that `is_wanted` has started, the slot is closed, or `timeout` is over.
     pub(crate) fn wait_for_replica(&self, timeout: Duration, is_wanted: impl Fn(&Replica) -> bool) {
-        let must_wait = |life: &mut Life| {
-            life.closed.is_none() && !matches!(&life.state, SlotState::Running(it) if is_wanted(&it.replica))
+        let must_wait = |status: &mut SlotStatus| {
+            status.closed.is_none()
+                && !matches!(&status.state, SlotState::Running(it) if is_wanted(&it.replica))
         };
-        self.changed.wait_while_for(&mut self.life.lock(), must_wait, timeout);
+        self.changed.wait_while_for(&mut self.status.lock(), must_wait, timeout);
     }
 
     /// Returns the replica that runs, or has run last, unless this is a named group.
     pub(crate) fn latest(&self) -> Option<Arc<Replica>> {
-        self.life.lock().latest.clone()
+        self.status.lock().latest.clone()
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
     pub(crate) fn ended(&self) -> Option<CallError> {
-        self.life.lock().closed.clone()
+        self.status.lock().closed.clone()
     }
 
     /// Returns the panic at which the start has failed.
     pub(crate) fn failure(&self) -> Option<StopReason> {
-        let SlotState::Failed(reason) = &self.life.lock().state else { return None };
+        let SlotState::Failed(reason) = &self.status.lock().state else { return None };
         Some(reason.clone())
     }
 
     /// Returns whether nothing uses the data of the replica.
     pub(super) fn is_empty(&self) -> bool {
-        matches!(self.life.lock().state, SlotState::Absent | SlotState::Failed(_))
+        matches!(self.status.lock().state, SlotState::Absent | SlotState::Failed(_))
     }
 
     /// Starts the replica that must run on this server according to the metadata, and stops any other one.
@@ -159,20 +160,20 @@ impl ReplicaSlot {
         metadata: &MetadataCache,
         start: impl Fn(&ReplicaSpec) -> Result<Option<RunningReplica>, ServerError>,
     ) -> Result<(), ServerError> {
-        let mut life = self.settle(Duration::MAX);
-        while life.closed.is_none() {
+        let mut status = self.settle(Duration::MAX);
+        while status.closed.is_none() {
             // The metadata may have changed during the last step.
-            match (&life.state, metadata.spec(self.group)) {
+            match (&status.state, metadata.spec(self.group)) {
                 (SlotState::Running(running), Some(spec)) if running.replica.id() == spec.node => break,
                 // The node has logged the reason if it had stopped by itself.
-                (SlotState::Running(_), _) => drop(self.stop(&mut life, true)),
+                (SlotState::Running(_), _) => drop(self.stop(&mut status, true)),
                 (SlotState::Absent, Some(spec)) => {
-                    self.start(&mut life, || start(&spec))?;
-                    if matches!(life.state, SlotState::Absent) {
+                    self.start(&mut status, || start(&spec))?;
+                    if matches!(status.state, SlotState::Absent) {
                         break;
                     }
                 }
-                (SlotState::Failed(_), None) => life.state = SlotState::Absent,
+                (SlotState::Failed(_), None) => status.state = SlotState::Absent,
                 (SlotState::Failed(reason), _) => return Err(ServerError::Stopped(reason.clone())),
                 (SlotState::Hung(..), _) => return Err(ServerError::Stopped(HUNG)),
                 _ => break,
@@ -184,28 +185,28 @@ impl ReplicaSlot {
     /// Stops the replica until it is [resumed](Self::resume). Returns false if it is not running.
     pub(super) fn suspend(&self) -> Result<bool, StopReason> {
         debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
-        let mut life = self.life.lock();
-        if !matches!(life.state, SlotState::Running(_)) {
+        let mut status = self.status.lock();
+        if !matches!(status.state, SlotState::Running(_)) {
             return Ok(false);
         }
-        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut life, true) {
+        if let Err(hung @ StopReason::Hung(_)) = self.stop(&mut status, true) {
             return Err(hung);
         }
-        let SlotState::Absent = life.state else { return Err(HUNG) };
-        life.state = SlotState::Suspended;
+        let SlotState::Absent = status.state else { return Err(HUNG) };
+        status.state = SlotState::Suspended;
         Ok(true)
     }
 
     /// Allows a suspended replica to start again.
     pub(super) fn resume(&self) {
-        let before = mem::take(&mut self.life.lock().state);
+        let before = mem::take(&mut self.status.lock().state);
         debug_assert!(matches!(before, SlotState::Suspended), "only this ends a suspension");
     }
 
     /// Refuses all further requests for this reason, and tells the replica to stop.
     pub(super) fn close(&self, reason: CallError) {
         let is_removed = matches!(reason, CallError::GroupRemoved);
-        self.life.lock().closed.get_or_insert(reason);
+        self.status.lock().closed.get_or_insert(reason);
         self.changed.notify_all();
         match self.replica() {
             // Nobody is left to take its leadership.
@@ -224,60 +225,61 @@ impl ReplicaSlot {
     }
 
     /// Takes the lock when no start or stop is in progress, or after `timeout`.
-    fn settle(&self, timeout: Duration) -> MutexGuard<'_, Life> {
-        let mut life = self.life.lock();
-        let is_busy = |life: &mut Life| matches!(life.state, SlotState::Starting | SlotState::Stopping);
-        self.changed.wait_while_for(&mut life, is_busy, timeout);
-        if matches!(&life.state, SlotState::Hung(state, _) if state.strong_count() == 0) {
-            life.state = SlotState::Absent;
+    fn settle(&self, timeout: Duration) -> MutexGuard<'_, SlotStatus> {
+        let mut status = self.status.lock();
+        let is_busy =
+            |status: &mut SlotStatus| matches!(status.state, SlotState::Starting | SlotState::Stopping);
+        self.changed.wait_while_for(&mut status, is_busy, timeout);
+        if matches!(&status.state, SlotState::Hung(state, _) if state.strong_count() == 0) {
+            status.state = SlotState::Absent;
         }
-        life
+        status
     }
 
     fn start(
         &self,
-        life: &mut MutexGuard<'_, Life>,
+        status: &mut MutexGuard<'_, SlotStatus>,
         start: impl FnOnce() -> Result<Option<RunningReplica>, ServerError>,
     ) -> Result<(), ServerError> {
-        life.state = SlotState::Starting;
-        let started = unlocked(life, || catch_unwind(AssertUnwindSafe(start)));
-        life.state = SlotState::Absent;
+        status.state = SlotState::Starting;
+        let started = unlocked(status, || catch_unwind(AssertUnwindSafe(start)));
+        status.state = SlotState::Absent;
         self.changed.notify_all();
         match started {
             Ok(started) => {
                 let Some(running) = started? else { return Ok(()) };
                 if !self.group.is_named() {
-                    life.latest = Some(Arc::clone(&running.replica));
+                    status.latest = Some(Arc::clone(&running.replica));
                 }
-                life.state = SlotState::Running(running);
-                if life.closed.is_some() {
+                status.state = SlotState::Running(running);
+                if status.closed.is_some() {
                     // The thread that has closed the slot may have given up waiting.
-                    let _reason = self.stop(life, true);
+                    let _reason = self.stop(status, true);
                 }
             }
             Err(payload) => {
                 let message = panic_message(&*payload).into();
-                life.state =
+                status.state =
                     SlotState::Failed(StopReason::Panicked { part: Component::StateMachine, message });
             }
         }
         Ok(())
     }
 
-    fn stop(&self, life: &mut MutexGuard<'_, Life>, waits: bool) -> Result<(), StopReason> {
-        if matches!(life.state, SlotState::Starting | SlotState::Stopping) {
+    fn stop(&self, status: &mut MutexGuard<'_, SlotStatus>, waits: bool) -> Result<(), StopReason> {
+        if matches!(status.state, SlotState::Starting | SlotState::Stopping) {
             return Err(HUNG);
         }
-        if let SlotState::Hung(_, stopped) = &life.state {
+        if let SlotState::Hung(_, stopped) = &status.state {
             return stopped.clone();
         }
         // From now on, requests go to other servers.
-        let before = mem::replace(&mut life.state, SlotState::Stopping);
+        let before = mem::replace(&mut status.state, SlotState::Stopping);
         let SlotState::Running(RunningReplica { node, transport, state, .. }) = before else {
-            life.state = before;
+            status.state = before;
             return Ok(());
         };
-        let stopped = unlocked(life, || {
+        let stopped = unlocked(status, || {
             // A leader transfers its leadership while it stops, so it must receive messages until the end.
             let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
             if let Some(transport) = transport {
@@ -285,7 +287,7 @@ impl ReplicaSlot {
             }
             stopped
         });
-        life.state = if state.strong_count() == 0 {
+        status.state = if state.strong_count() == 0 {
             SlotState::Absent
         } else {
             SlotState::Hung(state, stopped.clone())

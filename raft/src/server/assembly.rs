@@ -241,7 +241,8 @@ impl StartingServer {
 
     /// Opens what all replicas share: the log, the network and the threads.
     fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
-        let (path, options) = (self.directory.join("log"), self.settings.config.disk.clone());
+        let path = self.directory.join("log");
+        let options = self.settings.config.disk.clone();
         let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
@@ -286,7 +287,8 @@ impl StartingServer {
     /// The server can do without this file. It shows whether another server has lost its data, but such a server never
     /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
-        let (cluster, node) = (self.info.cluster(), self.info.node.node_id());
+        let cluster = self.info.cluster();
+        let node = self.info.node.node_id();
         let identity = Identity { cluster, node, incarnation: self.directory.identity().dir_id };
         let bind =
             || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);

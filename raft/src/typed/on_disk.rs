@@ -6,7 +6,6 @@ mod snapshot;
 use std::{
     any::{Any, type_name},
     collections::BTreeSet,
-    error::Error,
     io::{self, Read},
     path::Path,
     sync::Arc,
@@ -29,7 +28,7 @@ use crate::{
 };
 
 /// Any error of a database. The operator `?` converts other errors into it.
-pub type DatabaseError = Box<dyn Error + Send + Sync>;
+pub type DatabaseError = crate::node::BoxError;
 
 /// The result of a commit of a state that is stored on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

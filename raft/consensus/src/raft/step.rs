@@ -216,15 +216,13 @@ impl Raft {
             // Late answers to requests that this node has made in another role.
             (Message::PreVoteResponse { .. }, Follower | Candidate | Leader)
             | (Message::VoteResponse { .. }, Follower | PreCandidate | Leader)
-            | (Message::AppendAccepted { .. }, Follower | PreCandidate | Candidate)
+            | (Message::AppendAccepted { .. } | Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
             | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
-            | (Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
             | (Message::TransferRequest | Message::SnapshotWanted { .. }, Follower | PreCandidate | Candidate)
             | (Message::ProposeAccepted { .. } | Message::ProposeRefused { .. }, Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
             // These were handled or refused by `step` already.
-            | (Message::Propose { .. }, Follower | PreCandidate | Candidate | Leader)
-            | (Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
+            | (Message::Propose { .. } | Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
             | (Message::AppendRequest { .. } | Message::VerifyMatch { .. }, PreCandidate | Candidate | Leader)
             | (Message::SnapshotRequest { .. }, PreCandidate | Candidate | Leader)
             | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader) => {

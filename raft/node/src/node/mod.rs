@@ -112,7 +112,8 @@ impl<S> Node<S> {
     ///
     /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election timeout.
     /// The node refuses new requests, and waits for the outcome of those that it has accepted, and for the
-    /// end of a joint configuration. This takes at most [`Options::stop_transfer_ticks`]. A node that is dropped stops without doing this.
+    /// end of a joint configuration. This takes at most [`Options::stop_transfer_ticks`]. A node that is
+    /// dropped stops without doing this.
     ///
     /// # Errors
     /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not

@@ -27,7 +27,7 @@ pub(crate) type NoResponse = Outcome<Infallible>;
 
 enum Batch<T> {
     Together(Collector<T>),
-    /// Each request gets its outcome at once. The function is told how many have got which.
+    /// Each request has its own ticket. The function counts the outcomes for the metrics.
     Separate(Vec<Option<Completion<T>>>, Record<T>),
 }
 

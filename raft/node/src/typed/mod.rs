@@ -238,8 +238,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// returns `None` for every command.
     ///
     /// Programs read the state this way with `Group::query` or `Handle::query_command`.
-    /// The command is not written to the log,
-    /// and only the reply is sent to a program in another process.
+    /// The command is not written to the log, and only the reply is sent to a program in another process.
     fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
         None
     }

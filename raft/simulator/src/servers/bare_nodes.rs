@@ -300,7 +300,7 @@ impl Program {
                 os::spawn("operator", move || match op {
                     AdminOp::Transfer(_) => {
                         let _outcome = handle.transfer_leader(node).wait(100 * TICK);
-                        // The last entry may be the no-op of the new leader, of which no state is told.
+                        // The last entry may be the new leader's no-op, which `apply` does not get.
                         drop(handle.snapshot());
                     }
                     _ => program.change_role(&handle, node, matches!(op, AdminOp::Promote(_))),

@@ -122,8 +122,8 @@ mod tests {
         caught_up: &[u64],
     ) -> Step {
         let membership = Membership { learners: nodes(learners), ..Membership::of_voters(nodes(voters)) };
-        let (running, caught_up) =
-            (nodes(running).into_iter().collect(), nodes(caught_up).into_iter().collect());
+        let running = nodes(running).into_iter().collect();
+        let caught_up = nodes(caught_up).into_iter().collect();
         desired.next_step(&membership, &Observed { running, caught_up })
     }
 
@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn a_replica_is_moved_only_when_the_new_one_has_caught_up() {
-        let (desired, all) = (desired(&[2, 3, 4], &[]), [1, 2, 3, 4]);
+        let desired = desired(&[2, 3, 4], &[]);
+        let all = [1, 2, 3, 4];
         assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 2, 3], &[]), Step::Blocked);
         assert_eq!(step(&desired, &[1, 2, 3], &[], &all, &[]), change(&[1, 2, 3], &[4]));
         assert_eq!(step(&desired, &[1, 2, 3], &[4], &all, &[]), Step::Wait);
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn nothing_waits_for_a_joining_server() {
-        let (desired, running) = (desired(&[1, 2], &[4, 5]), [1, 2, 5]);
+        let desired = desired(&[1, 2], &[4, 5]);
+        let running = [1, 2, 5];
         assert_eq!(step(&desired, &[1, 2, 3], &[4], &running, &[]), change(&[1, 2, 3], &[4, 5]));
         assert_eq!(step(&desired, &[1, 2, 3], &[4, 5], &running, &[]), change(&[1, 2], &[4, 5]));
         assert_eq!(step(&desired, &[1, 2], &[4, 5], &running, &[5]), change(&[1, 2, 5], &[4]));

@@ -37,7 +37,8 @@ pub(in crate::cluster) fn desired_members(
 ) -> Option<DesiredMembers> {
     if group != GroupId::METADATA {
         let placement = metadata.groups.group(group)?;
-        let (voters, learners) = (placement.members.clone(), placement.learners.clone());
+        let voters = placement.members.clone();
+        let learners = placement.learners.clone();
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let members = &metadata.members;
@@ -145,7 +146,8 @@ impl<'a> MembershipTask<'a> {
     /// The metadata are read after this replica became the leader, and before a majority confirms that it still is. So no
     /// later leader works with older metadata, and no earlier one can commit another change.
     async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, String> {
-        let (node, group) = (&self.replica.node, self.replica.group);
+        let node = &self.replica.node;
+        let group = self.replica.group;
         let before = node.status().core;
         if !self.replica.leads() {
             return Ok(None);
@@ -170,7 +172,9 @@ impl<'a> MembershipTask<'a> {
 
     /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong with them.
     async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<String>) {
-        let (membership, mut observed, mut problems) = (&status.membership, Observed::default(), Vec::new());
+        let membership = &status.membership;
+        let mut observed = Observed::default();
+        let mut problems = Vec::new();
         let mut has_log = BTreeSet::new();
         for (node, progress) in status.progress.iter().filter(|(node, _)| membership.learners.contains(node))
         {

@@ -18,7 +18,8 @@ pub(super) struct LedGroup {
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
     groups.iter().for_each(|led| *counts.entry(led.leader).or_default() += 1);
-    let (mut leaders, mut has_moved) = (groups.iter().map(|led| led.leader).collect::<Vec<_>>(), true);
+    let mut leaders = groups.iter().map(|led| led.leader).collect::<Vec<_>>();
+    let mut has_moved = true;
     while mem::take(&mut has_moved) {
         for (led, leader) in groups.iter().zip(&mut leaders) {
             let count = |server: &ServerId| counts.get(server).copied().unwrap_or(0);

@@ -72,8 +72,8 @@ impl Operations {
         if !is_joining() {
             self.desired_replica(group, server)?;
         }
-        let (name, consequence) =
-            (self.metadata.name_of(group), format!("{server} cannot lead, because it is not healthy"));
+        let name = self.metadata.name_of(group);
+        let consequence = format!("{server} cannot lead, because it is not healthy");
         let attempt = || {
             self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
             self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
@@ -164,7 +164,9 @@ impl Operations {
     /// Returns the named groups that have a leader, with their healthy voters. Also returns false if more may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.peers.collect_status(RESPONSE_TIMEOUT);
-        let (voters, mut led, mut is_complete) = (VoterHealth::new(&status.servers), Vec::new(), true);
+        let voters = VoterHealth::new(&status.servers);
+        let mut led = Vec::new();
+        let mut is_complete = true;
         let groups = self.peers.admin(RESPONSE_TIMEOUT).and_then(|admin| admin.groups_in(&status).ok());
         for GroupStatus { id, name, mut servers, leader, .. } in groups.unwrap_or_default() {
             servers.retain(|server| {

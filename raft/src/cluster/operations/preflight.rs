@@ -67,7 +67,8 @@ pub(super) fn check_removal(
     let placements =
         changed.into_iter().filter_map(|group| before.groups.group(group).zip(after.groups.group(group)));
     for (old, new) in placements.filter(|(old, new)| old.members != new.members) {
-        let (name, servers) = (&new.name, new.members.iter().copied().map(ServerId::of));
+        let name = &new.name;
+        let servers = new.members.iter().copied().map(ServerId::of);
         check_majority(&describe_group(name), name, servers.clone().collect())?;
         for server in servers.filter(|server| !old.has_voter_on(*server)) {
             let consequence = format!(

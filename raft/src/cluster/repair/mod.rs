@@ -103,7 +103,8 @@ impl Repairs {
         }
         // This includes the groups that are no longer damaged, because a snapshot has replaced their entries.
         groups = self.damaged.keys().copied().collect();
-        let (mut waiting, mut is_underway) = (Vec::new(), false);
+        let mut waiting = Vec::new();
+        let mut is_underway = false;
         for groups in groups.chunks(GROUPS_PER_ROUND) {
             let peers = RemotePeers::new(&self.peers.pool, &self.metadata, &self.seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {

@@ -98,7 +98,8 @@ impl Rebuilder {
         from: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
-        let (server, what) = (self.metadata.server, self.metadata.describe(group));
+        let server = self.metadata.server;
+        let what = self.metadata.describe(group);
         let failed = |reason: &str| {
             AdminError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
         };
@@ -148,7 +149,8 @@ impl Rebuilder {
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
     fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: ServerId) -> io::Result<()> {
-        let (group, log) = (stopped.group, self.replicas.log().ok_or(io::ErrorKind::Interrupted)?);
+        let group = stopped.group;
+        let log = self.replicas.log().ok_or(io::ErrorKind::Interrupted)?;
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
@@ -168,8 +170,9 @@ pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), S
     let node = &replica.node;
     let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
     caught_up.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
-    let (last, failed_before, mut is_first) =
-        (node.last_applied(), node.status().counters.snapshots_failed, true);
+    let last = node.last_applied();
+    let failed_before = node.status().counters.snapshots_failed;
+    let mut is_first = true;
     let stored = retry(replica, OPERATION_TIMEOUT, |_| {
         let status = node.status();
         if status.failure.is_some()

@@ -87,7 +87,8 @@ impl RepairSource {
                 self.replicas.running(group).ok_or_else(|| io::Error::other("it runs no replica"))?;
             store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
-        let (stored, replica) = (self.stored_snapshot(group), self.replicas.running(group));
+        let stored = self.stored_snapshot(group);
+        let replica = self.replicas.running(group);
 
         let export = if let Some(stored) = stored.filter(|stored| stored.last.index.0 >= least && !is_chosen)
         {

@@ -34,7 +34,10 @@ impl Reporter {
         self.replicas.main_status().collect(out);
         self.replicas.main().session_usage().collect(out);
         self.metadata.replica.node.collect_host(out);
-        let (mut leading, mut following, mut stopped, mut applied) = (0, 0, 0, 0);
+        let mut leading = 0;
+        let mut following = 0;
+        let mut stopped = 0;
+        let mut applied = 0;
         for replica in self.replicas.all().iter().filter(|replica| replica.group.is_named()) {
             let status = replica.node.status();
             applied += status.counters.entries_applied;

@@ -151,7 +151,8 @@ impl Reporter {
 
     /// Returns the status of a replica, with the ids of servers. Operators do not know those of replicas.
     pub(crate) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
-        let (core, mut members) = (&node.core, node.members());
+        let core = &node.core;
+        let mut members = node.members();
         members.iter_mut().for_each(|member| member.id = server_of(member.id));
         ReplicaStatus {
             server: self.metadata.server.node_id(),
@@ -221,7 +222,8 @@ impl Reporter {
             .into_keys()
             .chain(unhealthy.is_server_unhealthy.then_some(self.metadata.server.node_id()))
             .collect();
-        let (mut quorums, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut quorums = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut add = |group: GroupId, name: &str, voters: &[NodeId], outgoing: &[NodeId]| {
             let [voters, outgoing] =
                 [voters, outgoing].map(|nodes| nodes.iter().copied().map(server_of).collect::<BTreeSet<_>>());

@@ -267,7 +267,8 @@ impl Check<'_> {
     fn followers(&mut self) {
         for (server, groups) in &self.behind {
             let Some((group, others)) = groups.split_first() else { continue };
-            let (group, more) = (self.watchdog.metadata.describe(*group), others.len());
+            let group = self.watchdog.metadata.describe(*group);
+            let more = others.len();
             let more = if more == 0 { String::new() } else { format!(" and in {more} more") };
             let message = format!(
                 "{server} does not keep up with the log in {group}{more}: check its status, its disk and its network"

@@ -180,7 +180,8 @@ impl Replicas {
     /// Returns where a group runs, for its clients.
     pub(crate) fn topology(&self, group: GroupId) -> Topology {
         let metadata = &self.metadata;
-        let (has_synced, addresses) = (metadata.has_synced(), metadata.latest_addresses());
+        let has_synced = metadata.has_synced();
+        let addresses = metadata.latest_addresses();
         let address = |node: NodeId| addresses.get(&ServerId::of(node)).cloned();
         let members: Vec<_> = addresses.values().cloned().collect();
         let replicas = match metadata.snapshot().groups.group(group) {
