@@ -109,6 +109,8 @@ struct SessionState {
     /// The session for new commands. The cluster may have ended it without this client's knowledge.
     id: Option<SessionId>,
     is_opening: bool,
+    /// The random number of the attempts to open the next session.
+    nonce: Option<u64>,
     /// Whether the [`Session`] was dropped.
     is_dropped: bool,
     next_sequence: u64,
@@ -434,8 +436,11 @@ impl SessionState {
         let mut ready = self.ready.range(window).filter_map(|sequence| self.slots.get(sequence)).peekable();
         let first = *ready.peek()?;
         if first.command.session.or(self.id).is_none() {
-            let open = || (Vec::new(), vec![SessionCommand::Open { nonce: random_u64(), options }.encode()]);
-            return (!mem::replace(&mut self.is_opening, true)).then(open);
+            if mem::replace(&mut self.is_opening, true) {
+                return None;
+            }
+            let nonce = *self.nonce.get_or_insert_with(random_u64);
+            return Some((Vec::new(), vec![SessionCommand::Open { nonce, options }.encode()]));
         }
         if !is_batch_due(self.ready.len(), first.command.payload.len(), self.in_flight) {
             return None;
@@ -493,10 +498,11 @@ impl SessionState {
         let (refusal, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
             Ok(Some(SessionResponse::Opened(id))) => {
                 self.id = Some(id);
+                self.nonce = None;
                 return Vec::new();
             }
             Err(refusal) if !refusal.may_have_taken_effect() => (refusal, attempt.is_retryable),
-            // The session may have been opened. Nobody knows its id, so it ends after its timeout.
+            // The session may have been opened. The next attempt replaces it.
             _ => (CallError::Unreachable("the request to open a session has got no answer".into()), true),
         };
         let later = self.ready.split_off(&self.window_end(options));

@@ -81,7 +81,8 @@ pub enum SessionCommand {
     Plain(Bytes),
     /// Opens a session. The response is its id.
     Open {
-        /// A new random number, which becomes [part of the id](SessionId::nonce).
+        /// A new random number, which becomes [part of the id](SessionId::nonce). An unused session
+        /// with the same number ends, so a request that is repeated leaves only one.
         nonce: u64,
         /// The options of the session.
         options: SessionOptions,

@@ -44,10 +44,13 @@ impl SessionUsage {
     }
 }
 
-// Changing one of the next three numbers changes the results of commands that are already in logs.
+// Changing one of the next four numbers changes the results of commands that are already in logs.
 
 /// The maximum number of open sessions.
 const SESSIONS_MAX: usize = 32_768;
+
+/// A repeated request for a session is recognized among this many of the most recently used ones.
+const REPEAT_DISTANCE: usize = 256;
 
 /// The maximum of bytes for the stored responses of all sessions.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
@@ -236,6 +239,12 @@ impl SessionTable {
 
     /// Opens a session at `index`. If there is no room for it, another one ends.
     fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
+        // A client repeats its request if the response is late. It gets a new session, so that two clients
+        // never share one, even if their numbers are not random.
+        let mut latest = self.last_uses.iter().rev().take(REPEAT_DISTANCE);
+        if let Some(&(_, unused)) = latest.find(|(used, id)| id.nonce == nonce && id.index == *used) {
+            self.close(unused);
+        }
         let id = SessionId { index, nonce };
         let state = SessionState {
             timeout_ms: milliseconds(options.timeout),

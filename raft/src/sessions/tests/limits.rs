@@ -53,7 +53,7 @@ impl Replica {
 }
 
 fn open() -> SessionCommand {
-    SessionCommand::Open { nonce: 0, options: SessionOptions::default() }
+    SessionCommand::Open { nonce: crate::env::random_u64(), options: SessionOptions::default() }
 }
 
 fn call(session: SessionId, sequence: u64, bytes: usize) -> SessionCommand {

@@ -78,7 +78,7 @@ impl Replica {
     }
 
     fn open(&mut self, options: SessionOptions) -> SessionId {
-        let response = self.apply(&SessionCommand::Open { nonce: 7, options });
+        let response = self.apply(&SessionCommand::Open { nonce: 7 + self.index.0, options });
         let SessionResponse::Opened(id) = response else { panic!("not opened") };
         id
     }

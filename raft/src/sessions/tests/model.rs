@@ -55,6 +55,7 @@ impl Model {
         let response = match command {
             SessionCommand::Plain(_) => SessionResponse::Applied(self.count()),
             SessionCommand::Open { nonce, options } => {
+                self.open.retain(|id, open| id.nonce != *nonce || open.heard_index != id.index.0);
                 let (timeout_ms, window) = (milliseconds(options.timeout), options.window);
                 let open = Open {
                     timeout_ms,

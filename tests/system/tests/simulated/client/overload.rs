@@ -123,10 +123,12 @@ fn h16_a_client_whose_session_was_displaced_by_others_opens_a_new_one() {
     simulate(|| {
         const SESSIONS_MAX: u64 = 32_768;
         let (server, modest) = Costly::default().serve(|_| {});
-        let open = SessionCommand::Open { nonce: 0, options: SessionOptions::default() };
-        let (mut greedy, open) = (connect(ADDRESS), proposal(GroupId::MAIN, &open.encode()));
-        for _ in 0..SESSIONS_MAX / 256 {
-            (0..256).for_each(|_| greedy.send(0, &open).unwrap());
+        let mut greedy = connect(ADDRESS);
+        for round in 0..SESSIONS_MAX / 256 {
+            for nonce in 256 * round..256 * (round + 1) {
+                let open = SessionCommand::Open { nonce, options: SessionOptions::default() };
+                greedy.send(0, &proposal(GroupId::MAIN, &open.encode())).unwrap();
+            }
             (0..256).for_each(|_| assert!(greedy.receive_load().unwrap()));
         }
         assert_eq!(modest.call(Cost::Free).unwrap().commands, 2);
@@ -195,5 +197,21 @@ fn h14_a_client_accepts_the_replies_that_its_server_may_send() {
     simulate(|| {
         let (_server, client) = Costly::default().serve(|config| config.tcp.max_message_bytes = 32 * MIB);
         assert_eq!(client.call(Cost::ReplyBytes(17 * MIB)).unwrap().padding.len(), 17 * MIB);
+    });
+}
+
+/// The follower passes the request for a session on, but answers only when it has applied it.
+#[test]
+fn a_client_that_leaves_a_slow_follower_has_one_session() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = Costly::default().cluster(&addresses);
+        let leader = leader(&servers);
+        let slow = (leader + 1) % 3;
+        let _query = servers[slow].query_async(Cost::Millis(3_000));
+        sleep(SECOND / 2);
+        let client = client::<Costly>(&[&addresses[slow]]);
+        takes_ms(200..1_000, || client.call(Cost::Free).unwrap());
+        assert_eq!(servers[leader].session_usage().unwrap().sessions, 1);
     });
 }
