@@ -1,10 +1,12 @@
-//! Decides which requests a server reads, when they begin, and which replies it keeps. All limits are fixed.
+//! Decides which requests a server reads, when they begin, and which replies it keeps.
 //!
-//! **Time.** The requests of one [kind](RequestKind) from one connection to one group form a **lane**, and begin in their order.
-//! The lanes of all connections to that group share a **window**: the number of commands, or of reads, that the replica has at
-//! a time. One lane may use a quarter of it, or all of it while no other connection uses the group. A lane that has nothing in
-//! flight may always begin one request. So the queue of a greedy client stays here, and a modest client waits for at most one
-//! window and one request of each other connection.
+//! **Time.** The requests of one [kind](RequestKind) from one connection to one group form a **lane**, and
+//! begin in their order. The lanes of all connections to that group share a [`Window`], which limits the
+//! commands or reads that the replica has at a time. A lane leaves a quarter as much of it free as it uses,
+//! so busy lanes end up with equal shares, and there is room for a new one (the dynamic threshold of
+//! Choudhury and Hahne, 1998). A lane that has nothing in flight may always begin one request. So the queue
+//! of a greedy client stays here, and a modest client waits for at most one window and one request of each
+//! other connection.
 //!
 //! **Memory.** Each connection has an [`Account`] with the bytes of its requests and of its unsent replies, and one counter has
 //! the total. No request is read while that is above half of the limit, so that there is room for replies. Above the limit,
@@ -20,6 +22,7 @@ use std::{
     },
 };
 
+use super::window::Window;
 use crate::{
     env::sync::Mutex,
     group::GroupId,
@@ -36,9 +39,9 @@ const CONNECTION_BYTES_MAX: usize = 16 << 20;
 const SMALL_REPLY_BYTES: usize = 256;
 
 /// The widest window for reads.
-const READS_MAX: usize = 256;
+const READS_MAX: usize = 2_048;
 
-/// A lane that was not used for this number of ticks (10 s) is forgotten, and no longer narrows the lanes of others.
+/// A lane that was not used for this number of ticks (10 s) is forgotten.
 const IDLE_TICKS: u64 = 40;
 
 /// A request that has waited in its lane for this number of ticks (5 s) is a sign of overload.
@@ -48,13 +51,13 @@ const OVERLOAD_TICKS: u64 = 20;
 #[derive(Default)]
 pub(crate) struct AdmissionControl {
     max_bytes: usize,
-    /// The window for commands.
-    max_commands: usize,
-    /// The window for reads, and that for the checks of watches.
+    /// The widest window for commands.
+    pub(super) max_commands: usize,
+    /// The widest window for reads, and that for the checks of watches.
     max_reads: usize,
     bytes: Arc<AtomicUsize>,
-    /// The number of commands or reads in flight, of all lanes with this id. Each of these lanes has a reference.
-    in_flight: Mutex<BTreeMap<LaneId, Weak<AtomicUsize>>>,
+    /// Each window lives as long as one of its lanes or requests.
+    windows: Mutex<BTreeMap<LaneId, Weak<Window>>>,
     /// How often each [`Throttle`] was applied.
     throttles: [AtomicU64; 3],
     pub(super) forbidden: AtomicU64,
@@ -97,7 +100,7 @@ pub(crate) enum RequestKind {
     ForwardedWatch,
 }
 
-/// Identifies a lane of a connection. The lanes of a group are sorted next to each other.
+/// Identifies a lane of a connection.
 pub(super) type LaneId = (GroupId, RequestKind);
 
 /// The lanes of one connection, with their waiting requests of the type `T`.
@@ -112,6 +115,7 @@ pub(super) struct Lanes<T> {
 struct Lane<T> {
     queue: VecDeque<Waiting<T>>,
     in_flight: Arc<Account>,
+    window: Arc<Window>,
     /// The last tick in which it had a request.
     used_at: u64,
 }
@@ -129,6 +133,7 @@ struct Waiting<T> {
 /// request, even if the connection is closed.
 pub(crate) struct Permit {
     _place: Charge,
+    pub(super) window: Arc<Window>,
     /// Whether its lane had nothing in flight when it began.
     pub(super) is_first: bool,
     pub(super) request: Arc<Charge>,
@@ -168,36 +173,22 @@ impl AdmissionControl {
         self.bytes.load(Ordering::Relaxed).saturating_sub(self.max_bytes / 2)
     }
 
-    /// Returns the number of commands that a lane may have in flight while other connections use its group.
-    pub(super) const fn narrow_window(&self) -> usize {
-        self.max_commands.div_ceil(4)
-    }
-
     pub(super) fn count(&self, throttle: Throttle) {
         self.throttles[throttle as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Forgets the windows that no lane uses.
     pub(super) fn sweep(&self) {
-        self.in_flight.lock().retain(|_, total| total.strong_count() > 0);
+        self.windows.lock().retain(|_, window| window.strong_count() > 0);
     }
 
-    fn lane_account(&self, id: LaneId) -> Arc<Account> {
-        let mut in_flight = self.in_flight.lock();
-        let total = in_flight.get(&id).and_then(Weak::upgrade).unwrap_or_default();
-        in_flight.insert(id, Arc::downgrade(&total));
-        Account::new(total, 0)
+    fn new_lane<T>(&self, id: LaneId) -> Lane<T> {
+        let mut windows = self.windows.lock();
+        let window = windows.get(&id).and_then(Weak::upgrade).unwrap_or_default();
+        windows.insert(id, Arc::downgrade(&window));
+        let in_flight = Account::new(Arc::clone(&window.in_flight), 0);
+        Lane { queue: VecDeque::new(), in_flight, window, used_at: 0 }
     }
-
-    /// Returns the number of lanes to a group, of all connections.
-    fn lanes_to(&self, group: GroupId) -> usize {
-        self.in_flight.lock().range(lanes_of(group)).map(|(_, total)| total.strong_count()).sum()
-    }
-}
-
-/// Returns the ids of the lanes that put load on a group's replica.
-fn lanes_of(group: GroupId) -> std::ops::RangeInclusive<LaneId> {
-    (group, RequestKind::Command)..=(group, RequestKind::Watch)
 }
 
 impl MetricSource for AdmissionControl {
@@ -266,15 +257,10 @@ impl<T> Lanes<T> {
     }
 
     /// Adds a request with `count` commands or reads to the end of its lane.
-    pub(super) fn push(&mut self, id: LaneId, mut count: usize, request: T, bytes: Arc<Charge>) {
-        let new = || Lane { queue: VecDeque::new(), in_flight: self.control.lane_account(id), used_at: 0 };
-        let lane = self.lanes.entry(id).or_insert_with(new);
+    pub(super) fn push(&mut self, id: LaneId, count: usize, request: T, bytes: Arc<Charge>) {
+        let lane = self.lanes.entry(id).or_insert_with(|| self.control.new_lane(id));
         if lane.queue.is_empty() {
             self.backlogged.push_back(id);
-        }
-        if id.1 == RequestKind::Command && count > self.control.narrow_window() {
-            // It is proposed in several parts, which no later request must overtake.
-            count = self.control.max_commands;
         }
         lane.used_at = self.ticks;
         lane.queue.push_back(Waiting { request, count, bytes, since: self.ticks });
@@ -291,6 +277,7 @@ impl<T> Lanes<T> {
         let permit = Permit {
             is_first: lane.in_flight.held() == 0,
             _place: lane.in_flight.charge(count),
+            window: Arc::clone(&lane.window),
             replies: Mutex::new(bytes.account.charge(0)),
             request: bytes,
             has_begun: OnceLock::new(),
@@ -299,20 +286,18 @@ impl<T> Lanes<T> {
         Some((request, Arc::new(permit)))
     }
 
-    fn may_begin(&self, id @ (group, kind): LaneId) -> bool {
-        let Some(Lane { queue, in_flight, .. }) = self.lanes.get(&id) else { return false };
-        let (own, count) = (in_flight.held(), queue.front().map_or(0, |next| next.count));
-        let window = match kind {
+    fn may_begin(&self, id @ (_, kind): LaneId) -> bool {
+        let Some(Lane { queue, in_flight, window, .. }) = self.lanes.get(&id) else { return false };
+        let own = in_flight.held();
+        let count = queue.front().map_or(0, |next| next.count);
+        let max = match kind {
             RequestKind::Control => return own < 1_024,
             RequestKind::Lookup => return own < 64,
             RequestKind::ForwardedWatch => return own < 4_096,
             RequestKind::Command => self.control.max_commands,
             RequestKind::Read | RequestKind::Watch => self.control.max_reads,
         };
-        let is_alone = || self.control.lanes_to(group) == self.lanes.range(lanes_of(group)).count();
-        own == 0
-            || (in_flight.total.load(Ordering::Relaxed) + count <= window
-                && (own + count <= window.div_ceil(4) || is_alone()))
+        own == 0 || count + own / 4 <= window.room(max)
     }
 
     pub(super) fn tick(&mut self) {
@@ -387,22 +372,23 @@ mod tests {
     }
 
     #[test]
-    fn the_window_of_a_lane_is_narrow_only_while_another_connection_uses_the_group() {
-        let control = AdmissionControl::new(0, 64, usize::MAX);
-        let [mut greedy, mut modest] = [(); 2].map(|()| Lanes::new(Arc::clone(&control)));
-        let permits = send(&mut greedy, 100);
-        assert_eq!((permits.len(), send(&mut modest, 2).len()), (16, 1));
-        drop(permits);
-        assert_eq!([send(&mut greedy, 0).len(), send(&mut modest, 0).len()], [4, 1]);
-        (0..=IDLE_TICKS).for_each(|_| modest.tick());
-        assert_eq!(send(&mut greedy, 0).len(), 16);
+    fn busy_lanes_end_up_with_equal_shares_of_the_window() {
+        let control = AdmissionControl::new(0, 32 * 360, usize::MAX);
+        let mut lanes = [(); 2].map(|()| Lanes::new(Arc::clone(&control)));
+        let mut permits = lanes.each_mut().map(|lanes| send(lanes, 1_000));
+        assert_eq!(permits.each_ref().map(Vec::len), [72, 14]);
+        for turn in [0, 1].repeat(200) {
+            permits[turn].pop();
+            permits[turn].extend(send(&mut lanes[turn], 0));
+        }
+        assert!(permits.iter().all(|permits| (37..=43).contains(&permits.len())));
     }
 
     #[test]
     fn commands_of_closed_connections_still_count_against_the_window() {
-        let control = AdmissionControl::new(0, 64, usize::MAX);
+        let control = AdmissionControl::new(0, 2_048, usize::MAX);
         let permits = [(); 5].map(|()| send(&mut Lanes::new(Arc::clone(&control)), 100));
-        assert_eq!(permits.each_ref().map(Vec::len), [16, 1, 1, 1, 1]);
+        assert_eq!(permits.each_ref().map(Vec::len), [13, 2, 1, 1, 1]);
     }
 
     #[test]

@@ -108,7 +108,8 @@ struct PendingRead {
     watch_end: Option<Instant>,
 }
 
-/// Proposes the commands at once, unless the server's window is smaller than a batch.
+/// Proposes the commands at once, unless the widest window is smaller than their batch. Then no later request
+/// of the lane begins before this one has ended.
 async fn propose(
     replicas: &Replicas,
     replica: &Replica,
@@ -118,7 +119,7 @@ async fn propose(
 ) -> Response {
     let mut replies = Vec::new();
     while !commands.is_empty() {
-        let rest = commands.split_off(commands.len().min(permit.control.narrow_window()));
+        let rest = commands.split_off(commands.len().min(permit.control.max_commands));
         let ticket = replica.propose(std::mem::replace(&mut commands, rest));
         let outcome = charged(ticket, Response::Applied, permit, max_bytes).await;
         match replicas.metadata.result_of(outcome).unwrap_or_else(Into::into) {

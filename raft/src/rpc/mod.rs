@@ -26,6 +26,7 @@ mod io_thread;
 mod requests;
 mod service;
 mod wakeups;
+mod window;
 
 use std::{
     io,

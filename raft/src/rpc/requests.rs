@@ -72,6 +72,16 @@ pub(crate) enum NextStep {
 type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<NextStep> + Send>;
 
 impl NextStep {
+    /// Returns how many commands, reads or checks of a watch the step before this one has served.
+    fn served(&self) -> usize {
+        match self {
+            Self::Ready(Response::Applied(replies)) => replies.len(),
+            Self::Ready(Response::Read { results, .. }) => results.len(),
+            Self::Waiting(_) => 1,
+            Self::Ready(_) | Self::Queued(..) | Self::Chunk(..) => 0,
+        }
+    }
+
     /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
         Self::queued((GroupId::METADATA, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
@@ -218,6 +228,9 @@ impl Requests {
             if let Poll::Ready(step) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
                 && let Some(Task { caller, charge, permit, .. }) = self.tasks.remove(&number)
             {
+                if let Some(permit) = &permit {
+                    permit.window.on_served(step.served());
+                }
                 self.advance(caller, charge, step);
                 // The bytes of the reply must not seem to be free when the permit is dropped.
                 self.output.1.set(self.output.0.len());

@@ -71,13 +71,16 @@ pub struct ServerConfig {
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
     /// their replies can use that much memory.
     pub max_client_bytes: usize,
-    /// The maximum number of commands that this server has passed from clients to a group, and that are not applied yet. One
-    /// connection gets a quarter of this while others use the group, and may always have one request. Default: 256. 0 means 1,
-    /// and more than half of [`Options::max_pending_requests`] means that half. That is the setting of the main group. A named group
-    /// with a smaller one may refuse the requests of all clients as busy while some of them are greedy.
+    /// The maximum number of commands that this server has passed from clients to a group, and that are not
+    /// applied yet. Within this cap, it passes a 32nd of it, plus as many as the group has applied in the last
+    /// half second. Each connection may always have one request. Default: 2,048.
     ///
-    /// If this is too small, a busy client is slow: the group commits at most this many of its commands at a time. If it is
-    /// too large, a burst of expensive commands delays the other clients (`docs/guide/limits.md`) for long.
+    /// 0 means 1, and more than half of the main group's [`Options::max_pending_requests`] means that half. A
+    /// named group with a smaller one may refuse the requests of all clients as busy while some are greedy.
+    ///
+    /// If this is too small, busy clients are slow: the group commits at most this many commands at a time. If
+    /// it is too large, expensive commands that follow many cheap ones delay the other clients for long
+    /// (`docs/guide/limits.md`).
     pub max_client_commands: usize,
     /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
     /// be started with an empty directory. Default: 3 minutes.
@@ -131,7 +134,7 @@ impl<R: State> ServerBuilder<R> {
             tcp: TcpOptions { max_snapshot_bytes: u64::MAX, ..TcpOptions::default() },
             max_clients: None,
             max_client_bytes: 256 << 20,
-            max_client_commands: 256,
+            max_client_commands: 2_048,
             join_timeout: Duration::from_secs(180),
             verify_interval: Some(Duration::from_secs(10)),
             scrub_interval: Some(Duration::from_secs(60)),

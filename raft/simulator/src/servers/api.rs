@@ -37,9 +37,9 @@ const VERIFY_INTERVALS: [Duration; 3] =
 /// The seed chooses one of these. With the second, a node often meets damage before the scrubber does.
 const SCRUB_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
-/// Returns the number of commands of clients that a server passes to a group at a time.
+/// Returns the maximum number of commands of clients that a server passes to a group at a time.
 pub(super) fn client_window(plan: &Plan) -> usize {
-    [1, 8, 256][Random::new(plan.seed, "windows").index(3)]
+    [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
 }
 
 /// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds, unless the

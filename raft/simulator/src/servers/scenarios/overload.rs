@@ -30,6 +30,9 @@ const BURST: usize = 200;
 /// The time that each of them takes. So one burst is several election timeouts of work.
 const COST: Duration = Duration::from_millis(20);
 
+/// A steady load of such requests keeps the window narrower than this.
+const WINDOW: u32 = 128;
+
 /// The size of a large reply. It is more than a connection may hold if the budget is used up.
 const REPLY_BYTES: usize = 24_000;
 
@@ -105,7 +108,8 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         return Err(cluster.context.violate(group, "no election because of clients", message));
     }
     // The guide's limit for each request. The state machine spends up to half of its time on reads, which wait for a second.
-    let commands = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX) + CONNECTIONS;
+    let commands = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX).min(WINDOW)
+        + CONNECTIONS;
     if took > MODEST_REQUESTS * (2 * commands * COST + Duration::from_secs(1)) {
         return Err(cluster.context.violate(
             group,

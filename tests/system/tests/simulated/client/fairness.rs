@@ -18,10 +18,10 @@ fn assert_waits_at_most(limit: usize, state: &Costly, modest: &Client<Costly>, l
     assert!(waits.iter().all(|wait| *wait <= limit), "{waits:?} is more than {limit}");
 }
 
-/// One greedy connection has a quarter of the window. Many have the whole window, and one request each. The windows are
-/// smaller than the queues of the node.
+/// The window has 64 requests, and the 25 of half a second. One greedy connection has four fifths of it. Many
+/// have all of it, and one request each. The windows are smaller than the queues of the node.
 fn modest_client_waits_for_one_window(load: Load) {
-    for (max_pending, greedy, limit) in [(16_384, 1, 64), (16_384, 8, 256 + 8), (100, 8, 50 + 8)] {
+    for (max_pending, greedy, limit) in [(16_384, 1, 73), (16_384, 8, 90 + 8), (100, 8, 50 + 8)] {
         simulate(|| {
             let state = Costly::default();
             let (_server, modest) = state.serve(|config| config.node.max_pending_requests = max_pending);
@@ -45,18 +45,23 @@ fn h13_a_modest_client_does_not_wait_behind_queued_reads() {
 /// H15: Cheap commands widened the window of a client, which then filled the log with expensive ones. All other clients
 /// waited until those were applied.
 ///
-/// The limits are the widest windows in the guide's page of limits. A server forgets a client that is idle for 10 s.
+/// No server can foresee that, so one wait is as long as the cap allows. The credit ends after half a second.
 #[test]
-fn h15_cheap_commands_earn_no_credit_for_a_burst_of_expensive_ones() {
-    for (idle, limit) in [(Duration::ZERO, 64), (11 * SECOND, 256)] {
+fn h15_a_burst_of_expensive_commands_after_cheap_ones_delays_once_and_within_the_cap() {
+    for (cap, idle, limit) in
+        [(2_048, Duration::ZERO, 2_048), (256, Duration::ZERO, 256), (2_048, SECOND / 2, 64)]
+    {
         simulate(|| {
             let state = Costly::default();
-            let (_server, modest) = state.serve(|_| {});
+            let (_server, modest) = state.serve(|config| config.max_client_commands = cap);
+            let mut greedy = burst(Load::Command, Cost::Free, 4_000);
+            (0..4_000).for_each(|_| assert!(greedy.receive_load().unwrap()));
             sleep(idle);
-            let mut greedy = burst(Load::Command, Cost::Free, 1_000);
-            (0..1_000).for_each(|_| assert!(greedy.receive_load().unwrap()));
-            send(&mut greedy, Load::Command, EXPENSIVE, 1_024);
-            assert_waits_at_most(limit, &state, &modest, Load::Command);
+            send(&mut greedy, Load::Command, EXPENSIVE, 4_000);
+            wait_until("an expensive command has begun", || state.runs() > 0);
+            let waited = modest.with_timeout(60 * SECOND).call(Cost::Free).unwrap().runs;
+            assert!(waited <= limit, "{waited} is more than {limit}");
+            assert_waits_at_most(73, &state, &modest, Load::Command);
         });
     }
 }
@@ -85,9 +90,9 @@ fn a_read_is_answered_behind_a_steady_backlog_of_expensive_commands() {
             (config.raft.max_applying_bytes, config.node.request_timeout) = (100, Some(2 * SECOND));
             config.raft.overrides.max_committed_bytes_per_ready = 100;
         });
-        let _greedy = [(); 8].map(|()| burst(Load::Command, EXPENSIVE, 1_024));
+        let _greedy = [(); 8].map(|()| burst(Load::Command, Cost::Millis(80), 1_024));
         sleep(SECOND);
-        takes_ms(5_000..(256 + 8) * 20, || modest.query(Cost::Free).unwrap());
+        takes_ms(5_000..(71 + 8) * 80, || modest.query(Cost::Free).unwrap());
     });
 }
 
@@ -98,10 +103,10 @@ fn reads_in_the_background_wait_for_a_backlog_only_once() {
         let server = server(ADDRESS).start(Costly::default()).unwrap();
         // Without a leader, the burst would be refused.
         server.read(|_| ()).unwrap();
-        let _greedy = burst(Load::Command, EXPENSIVE, 2_048);
+        let _greedy = burst(Load::Command, Cost::Millis(90), 2_048);
         sleep(SECOND);
         let reads = [(); 64].map(|()| server.with_background_reads().query_async(Cost::Millis(100)));
         // Sixteen threads need 400 ms for them.
-        takes_ms(5_400..5_700, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
+        takes_ms(5_200..5_900, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
     });
 }

@@ -10,6 +10,7 @@ mod liveness;
 mod overload;
 mod raw;
 mod sessions;
+mod throughput;
 mod types;
 mod waiting;
 
