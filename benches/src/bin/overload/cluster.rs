@@ -59,9 +59,18 @@ impl Replicated for Store {
     }
 }
 
-/// Runs a server with the default settings, until the benchmark closes the standard input.
-pub(crate) fn serve(directory: &Path, address: &str, cluster: &[String]) -> Result<(), Failure> {
-    let _server = Server::open(directory).listen(address).cluster(cluster).start(Store::default())?;
+/// Runs a server with the default settings, except for a `cap` of its window, until the benchmark closes the standard input.
+pub(crate) fn serve(
+    directory: &Path,
+    address: &str,
+    cluster: &[String],
+    cap: Option<usize>,
+) -> Result<(), Failure> {
+    let _server = Server::open(directory)
+        .listen(address)
+        .cluster(cluster)
+        .configure(|config| config.max_client_commands = cap.unwrap_or(config.max_client_commands))
+        .start(Store::default())?;
     io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())
 }
@@ -74,13 +83,14 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Starts the servers, and fills their state.
-    pub(crate) fn start(directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn start(directory: &Path, cap: Option<usize>) -> Result<Self, Failure> {
         let ports = (0..3).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
         let addresses = ports.into_iter().map(|port| Ok(port.local_addr()?.to_string()));
         let mut cluster = Self { processes: Vec::new(), addresses: addresses.collect::<io::Result<_>>()? };
         for (number, address) in cluster.addresses.iter().enumerate() {
             let mut process = Process::new(env::current_exe()?);
             process.args(["--serve", address, "--cluster", &cluster.addresses.join(",")]);
+            process.args(cap.map(|cap| format!("--cap={cap}")));
             process.arg("--directory").arg(directory.join(number.to_string()));
             cluster.processes.push(process.stdin(Stdio::piped()).spawn()?);
         }

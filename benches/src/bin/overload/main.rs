@@ -4,7 +4,7 @@
 //! The gates are: no election, memory within the guide's formula, and a modest client and an operator that are served. The
 //! throughput is only reported. The aim is 80 % of the best.
 //!
-//! Each case except for `bursts` first measures the best throughput, and the **capacity**: the fewest outstanding requests that
+//! Each case except for the bursts first measures the best throughput, and the **capacity**: the fewest outstanding requests that
 //! nearly reach it. Then greedy clients keep at least ten times as many outstanding. Clients that do not read, and clients that
 //! vanish, each offer five times the best throughput on top of that.
 #![expect(clippy::print_stdout, reason = "this program prints its results")]
@@ -41,6 +41,9 @@ const MODEST_COMMANDS: usize = 256 + 3 * CONNECTIONS;
 /// It may always wait for this time. Reads of others delay it by a second at most, and the machine may be busy.
 const MODEST_TIME: Duration = Duration::from_secs(2);
 
+/// After cheap commands, the default window takes a whole burst. The modest client must not wait for a second one.
+const BURST_TIME: Duration = Duration::from_secs(25);
+
 /// Overloads a cluster. Fails if that causes an election, takes too much memory, or starves a modest client or an operator
 #[derive(Parser)]
 struct Arguments {
@@ -57,6 +60,8 @@ struct Arguments {
     serve: Option<String>,
     #[arg(long, hide = true, value_delimiter = ',')]
     cluster: Vec<String>,
+    #[arg(long, hide = true)]
+    cap: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -69,6 +74,8 @@ enum Case {
     Writes,
     /// One connection that sends 3,000 cheap commands and then 1,024 of 20 ms, again and again
     Bursts,
+    /// The same with `max_client_commands` = 64
+    CappedBursts,
 }
 
 /// What one measurement has found.
@@ -84,12 +91,14 @@ struct Measurement {
 fn main() -> Result<ExitCode, Failure> {
     let arguments = Arguments::parse();
     if let Some(address) = &arguments.serve {
-        return cluster::serve(&arguments.directory, address, &arguments.cluster).map(|()| ExitCode::SUCCESS);
+        return cluster::serve(&arguments.directory, address, &arguments.cluster, arguments.cap)
+            .map(|()| ExitCode::SUCCESS);
     }
     let directory = arguments.directory.join(std::process::id().to_string());
     let mut has_passed = true;
     for &case in if arguments.cases.is_empty() { Case::value_variants() } else { &arguments.cases } {
-        let result = Cluster::start(&directory).and_then(|cluster| arguments.run(case, &cluster));
+        let result = Cluster::start(&directory, matches!(case, Case::CappedBursts).then_some(64))
+            .and_then(|cluster| arguments.run(case, &cluster));
         fs::remove_dir_all(&directory)?;
         has_passed &= result?;
     }
@@ -103,7 +112,7 @@ impl Arguments {
         let allowed = formula(cluster.memory("VmRSS:")?, case);
         let Measurement { modest, statuses, throughput } = match case {
             Case::LargeQueries | Case::LargeReplies | Case::Writes => overload(case, cluster, time)?,
-            Case::Bursts => {
+            Case::Bursts | Case::CappedBursts => {
                 println!("{case:?}:");
                 measure(case, cluster, 1_024, time, None)?
             }
@@ -117,7 +126,8 @@ impl Arguments {
             Case::LargeReplies | Case::Writes => {
                 Duration::from_secs_f64(1.5 * MODEST_COMMANDS as f64 / throughput.max(1.0)).max(MODEST_TIME)
             }
-            Case::LargeQueries | Case::Bursts => MODEST_TIME,
+            Case::LargeQueries | Case::CappedBursts => MODEST_TIME,
+            Case::Bursts => BURST_TIME,
         };
         let gates = [
             (elections == 0, format!("elections: {elections}")),
@@ -163,7 +173,8 @@ fn overload(case: Case, cluster: &Cluster, time: Duration) -> Result<Measurement
 /// Returns the guide's bound for the memory of a server with the default settings, which uses `idle` without any load.
 fn formula(idle: usize, case: Case) -> usize {
     let state = KEYS as usize * VALUE_BYTES;
-    let message = if matches!(case, Case::Writes | Case::Bursts) { VALUE_BYTES } else { state };
+    let message =
+        if matches!(case, Case::Writes | Case::Bursts | Case::CappedBursts) { VALUE_BYTES } else { state };
     let processors = thread::available_parallelism().map_or(1, usize::from);
     let (connections, servers) = (3 * CONNECTIONS + 2, 3);
     let clients = 256 * MIB + connections * MIB / 2 + 4 * message * (processors + 20);
@@ -182,12 +193,13 @@ fn measure(
         Case::LargeQueries => (Load::Query, Command::List),
         Case::LargeReplies => (Load::Command, Command::List),
         Case::Writes => (Load::Command, Command::Put(1, "z".repeat(VALUE_BYTES))),
-        Case::Bursts => (Load::Command, Command::Sleep(20)),
+        Case::Bursts | Case::CappedBursts => (Load::Command, Command::Sleep(20)),
     };
-    let (is_bursts, cheap) = (matches!(case, Case::Bursts), quorate::typed::encode(&Command::Sleep(0))?);
-    // The call returns when the requests of the previous measurement are done. The client stays connected, so that the first
-    // burst does not find the group unused, whichever thread starts first. It is the modest one, whose session is open now.
-    let client = cluster.client();
+    let (is_bursts, cheap) =
+        (matches!(case, Case::Bursts | Case::CappedBursts), quorate::typed::encode(&Command::Sleep(0))?);
+    // The call returns when the requests of the previous measurement are done. It also opens the session
+    // of the modest client.
+    let client = cluster.client().with_timeout(BURST_TIME);
     client.call(Command::Get(0))?;
     let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
     let clients = Clients {
