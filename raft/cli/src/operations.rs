@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate::{
     NodeId,
-    admin::{Admin, ClusterStatus, Health, ServerStatus},
+    admin::{Admin, ClusterStatus, Health, ReplicaRole, ServerStatus},
 };
 
 use crate::{
@@ -37,9 +37,10 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
         OperationCommand::Transfer { server, group } => {
             (admin.group(group).transfer(server), format!("{server} leads the group {group}"))
         }
-        OperationCommand::BalanceLeaders => {
-            (admin.balance_leaders(), "all servers lead about the same number of groups".to_owned())
-        }
+        OperationCommand::BalanceLeaders => (
+            admin.balance_leaders(),
+            "servers of equal priority lead about the same number of groups".to_owned(),
+        ),
         OperationCommand::Rebuild { server, from, group } => (
             admin.group(group).replica(server).rebuild_from(from),
             format!("rebuilt the replica of the group {group} on {server} from {from}"),
@@ -52,6 +53,11 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
         ),
     };
     wait(options, operation)?;
+    if let OperationCommand::Transfer { server, group } = command
+        && let Some(preferred) = preferred_to(&admin, server, group)
+    {
+        eprintln!("warning: leadership will return to {preferred}, which has a higher priority");
+    }
     if !matches!(command, OperationCommand::Promote { .. } | OperationCommand::Demote { .. }) {
         return print(done);
     }
@@ -104,6 +110,15 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
         }
         _ => return Ok(None),
     }))
+}
+
+/// Returns the voter of a group with the highest priority, if that is higher than the one of `server`.
+fn preferred_to(admin: &Admin, server: &str, group: &str) -> Option<NodeId> {
+    let status = admin.status().ok()?;
+    let members = admin.group(group).status().ok()?.members;
+    let voters = members.iter().filter(|member| member.role != ReplicaRole::Learner);
+    let best = voters.filter_map(|voter| status.servers.get(&voter.id)).max_by_key(|it| it.priority)?;
+    (best.priority > status.servers.get(&find(&status, server)?)?.priority).then_some(best.id)
 }
 
 /// Returns the id of the server with this id or address.

@@ -73,7 +73,7 @@ fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [St
     [
         id.to_string(),
         server.map_or(&status.addresses[&id], |server| &server.address).clone(),
-        server.map_or("no answer".to_owned(), |server| server.main.role.to_string()),
+        server.map_or("no answer".to_owned(), role),
         reported(|server| number(server.main.applied)),
         or_unknown(status.health.behind.get(&id).copied().map(number)),
         reported(|server| bytes(server.log_bytes)),
@@ -83,6 +83,10 @@ fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [St
         reported(|server| version(&server.main)),
         critical.map_or_else(|| or_unknown(state), |condition| condition.kind.to_string().replace('_', " ")),
     ]
+}
+
+fn role(ServerStatus { main, priority, .. }: &ServerStatus) -> String {
+    if *priority == 0 { main.role.to_string() } else { format!("{} (priority {priority})", main.role) }
 }
 
 /// Shows the active version of the state, and the latest one that the server's program supports if that is another.

@@ -49,6 +49,8 @@ pub struct ServerStatus {
     pub clock_ms: u64,
     /// The time since the server was started, in milliseconds.
     pub uptime_ms: u64,
+    /// Its [priority](crate::ServerBuilder::priority) as a leader.
+    pub priority: u32,
     /// Its replica of the main group.
     pub main: ReplicaStatus,
     /// The servers of the cluster as far as this one knows, including those that are joining or leaving.

@@ -9,6 +9,7 @@
 mod backup;
 mod discovery;
 mod event_log;
+mod leader_priority;
 mod lifecycle;
 mod membership;
 mod metadata_store;
@@ -32,6 +33,7 @@ pub(crate) use self::{
     backup::Backups,
     discovery::{Discovery, discover, serve_announce},
     event_log::EventLog,
+    leader_priority::PriorityController,
     lifecycle::Lifecycle,
     membership::MembershipController,
     metadata_store::MetadataStore,

@@ -131,16 +131,22 @@ impl Upgrader {
         blocker
     }
 
-    /// Reports the versions of this program whenever the metadata have other ones. A new group begins with the
+    /// Reports the versions and the priority of this program whenever the metadata have other ones. A new group begins with the
     /// latest version that all its servers have reported.
-    pub(crate) async fn report_versions(&self) {
+    pub(crate) async fn report_program(&self) {
+        let priority = self.metadata.priority;
         let node = self.metadata.server;
         loop {
             let versions = self.replicas.versions.types.lock().clone();
-            let is_new =
-                self.metadata.snapshot().members.get(node).is_some_and(|own| own.versions != versions);
+            let is_new = self
+                .metadata
+                .snapshot()
+                .members
+                .get(node)
+                .is_some_and(|own| own.versions != versions || own.priority != priority);
             if is_new && self.metadata.has_synced() && self.metadata.has_leader() {
-                let command = MetadataCommand::Members(MemberChange::ReportVersions { node, versions });
+                let command =
+                    MetadataCommand::Members(MemberChange::ReportProgram { node, versions, priority });
                 timeout(RESPONSE_TIMEOUT, self.metadata.propose(&[command])).await;
             }
             tick().await;

@@ -40,6 +40,8 @@ pub(crate) struct Member {
     pub(crate) replaces: Option<ServerId>,
     /// The latest versions that its program has reported to support, by the names of the states' types. Version 1 is left out.
     pub(crate) versions: BTreeMap<String, u32>,
+    /// Its [priority](crate::ServerBuilder::priority) as a leader.
+    pub(crate) priority: u32,
 }
 
 /// The relation of a server to the cluster.
@@ -91,8 +93,8 @@ pub(crate) enum MemberChange {
     Promote { node: ServerId, generation: u64 },
     /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Decommission`](Self::Decommission).
     Demote { node: ServerId, generation: u64, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
-    /// Records the [versions](Member::versions) that the program of this node supports.
-    ReportVersions { node: ServerId, versions: BTreeMap<String, u32> },
+    /// Records the [versions](Member::versions) that the program of this node supports, and its priority.
+    ReportProgram { node: ServerId, versions: BTreeMap<String, u32>, priority: u32 },
 }
 
 /// The result of a [`MemberChange`].
@@ -249,8 +251,11 @@ impl MemberTable {
                 }
                 MemberReply::Done
             }
-            MemberChange::ReportVersions { node, versions } => {
-                self.members.entry(node).and_modify(|member| member.versions = versions);
+            MemberChange::ReportProgram { node, versions, priority } => {
+                if let Some(member) = self.members.get_mut(&node) {
+                    member.versions = versions;
+                    member.priority = priority;
+                }
                 MemberReply::Done
             }
             MemberChange::CancelJoin(node) => match self.members.get(&node) {

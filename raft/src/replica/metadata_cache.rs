@@ -70,6 +70,8 @@ pub(crate) struct ReplicaSpec {
 pub(crate) struct MetadataCache {
     /// The id of this server.
     pub(crate) server: ServerId,
+    /// Its priority as a leader. The metadata may still have an earlier one.
+    pub(crate) priority: u32,
     pub(crate) initial_members: InitialMembers,
     metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
@@ -115,9 +117,15 @@ impl UserState for Arc<MetadataCache> {
 
 impl MetadataCache {
     /// Returns the cache of the server at `address`, before it has applied anything.
-    pub(crate) fn new(info: &MemberInfo, address: &str, peers: Option<Arc<dyn PeerAddresses>>) -> Self {
+    pub(crate) fn new(
+        info: &MemberInfo,
+        address: &str,
+        priority: u32,
+        peers: Option<Arc<dyn PeerAddresses>>,
+    ) -> Self {
         let cache = Self {
             server: info.node,
+            priority,
             initial_members: info.initial_members.clone(),
             metadata: Mutex::new(Arc::new(ClusterMetadata::new(&info.initial_members))),
             changed: Mutex::default(),
@@ -350,7 +358,7 @@ mod tests {
         let mut info = MemberInfo::of_initial_member(initial, 1);
         info.addresses.insert(ServerId(2), stored.to_owned());
         let peers = Arc::new(Addresses::default());
-        (MetadataCache::new(&info, "a:1", Some(Arc::clone(&peers) as _)), peers)
+        (MetadataCache::new(&info, "a:1", 0, Some(Arc::clone(&peers) as _)), peers)
     }
 
     fn move_second(cache: &MetadataCache, address: &str) {

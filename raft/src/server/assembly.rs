@@ -9,8 +9,8 @@ use crate::{
     client::{ConnectionPool, Group},
     cluster::{
         Backups, Discovery, EventLog, Lifecycle, MembershipController, MetadataStore, Operations, Peers,
-        PlacementController, Rebuilder, Registrar, Repairs, Reporter, Skipper, Upgrader, Verifier, Watchdog,
-        Workers, reconciler,
+        PlacementController, PriorityController, Rebuilder, Registrar, Repairs, Reporter, Skipper, Upgrader,
+        Verifier, Watchdog, Workers, reconciler,
     },
     data_dir::DataDir,
     env::{sync::Mutex, thread},
@@ -58,6 +58,7 @@ pub(super) struct Threads {
     peers: Arc<Peers>,
 
     rpc: Option<Arc<RpcServer>>,
+    priorities: Option<PriorityController>,
     /// The reconciler ends when this is dropped.
     reconciler: Option<Completion<()>>,
     /// Opens when neither it nor a start, a rebuild or a deletion of a replica uses the directory any more.
@@ -74,6 +75,9 @@ impl Threads {
 
         self.watchdog.stop(WATCHDOG_STOP_TIMEOUT);
         self.reconciler = None;
+        if let Some(priorities) = self.priorities.take() {
+            priorities.hand_over();
+        }
         let stopped = self.replicas.stop_all();
         if let Some(rpc) = self.rpc.take() {
             rpc.flush();
@@ -193,7 +197,7 @@ impl StartingServer {
             verifier: Arc::clone(&verifier),
             registrar: Arc::clone(&registrar),
             skipper: Arc::clone(&skipper),
-            operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder)),
+            operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder, named)),
             backups: Backups::new(metadata, replicas, peers),
         });
         peers.set_local(Arc::downgrade(&dispatcher) as _);
@@ -208,6 +212,8 @@ impl StartingServer {
         let membership = MembershipController::new(metadata, replicas, peers, named);
         let upgrader = Upgrader::new(metadata, replicas, peers, named);
         let discovery = Discovery::new(metadata, peers);
+        let priorities =
+            threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;
         let mut lifecycle = Lifecycle::new(metadata, replicas, conditions, directory);
         let in_use = replicas.use_directory();
@@ -222,7 +228,8 @@ impl StartingServer {
                 Box::pin(skipper.unblock_halted()),
                 Box::pin(membership.watch_joins(config.join_timeout)),
                 Box::pin(membership.run()),
-                Box::pin(upgrader.report_versions()),
+                Box::pin(upgrader.report_program()),
+                Box::pin(priorities.run()),
                 Box::pin(upgrader.run()),
                 Box::pin(verifier.compare_fresh()),
                 Box::pin(verifier.run()),
@@ -252,7 +259,7 @@ impl StartingServer {
             self.address = transport.local_address().to_string();
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
-        let metadata = Arc::new(MetadataCache::new(&self.info, &self.address, peers));
+        let metadata = Arc::new(MetadataCache::new(&self.info, &self.address, self.settings.priority, peers));
 
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let (in_use, released) = LatchGuard::new();
@@ -275,6 +282,7 @@ impl StartingServer {
             replicas: Arc::new(replicas),
             peers,
             rpc: None,
+            priorities: None,
             reconciler: None,
             released: Some(released),
             repairs: Workers::default(),

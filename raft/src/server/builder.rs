@@ -37,6 +37,7 @@ pub(super) struct Settings {
     pub(super) mode: BootstrapMode,
     pub(super) takes_over: bool,
     pub(super) is_learner: bool,
+    pub(super) priority: u32,
     pub(super) timeout: Option<Duration>,
     pub(super) config: ServerConfig,
     #[cfg(feature = "dashboard")]
@@ -148,6 +149,7 @@ impl<R: State> ServerBuilder<R> {
             mode: BootstrapMode::Alone,
             takes_over: false,
             is_learner: false,
+            priority: 0,
             timeout: None,
             config,
             #[cfg(feature = "dashboard")]
@@ -244,6 +246,17 @@ impl<R: State> ServerBuilder<R> {
     /// one gets the role of that one.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;
+        self
+    }
+
+    /// Sets how much this server is preferred as a leader, for example because it is near the clients. It may be
+    /// different at each start. Default: 0.
+    ///
+    /// The leader of each group transfers its leadership (thesis §3.10) to a voter with a higher priority, when that
+    /// has been healthy and current for 5 seconds. The time doubles with each attempt, up to 320 seconds. Unlike
+    /// [`Config::priority`], this has no effect on votes.
+    pub fn priority(mut self, priority: u32) -> Self {
+        self.settings.priority = priority;
         self
     }
 

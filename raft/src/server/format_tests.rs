@@ -293,7 +293,11 @@ fn create(name: &str) -> GroupChange {
 }
 
 fn report_versions(node: u64) -> MemberChange {
-    MemberChange::ReportVersions { node: ServerId(node), versions: [("Shop".to_owned(), 2)].into() }
+    MemberChange::ReportProgram {
+        priority: 3,
+        node: ServerId(node),
+        versions: [("Shop".to_owned(), 2)].into(),
+    }
 }
 
 fn skip(group: GroupId, generation: u64) -> GroupChange {

@@ -42,6 +42,15 @@ pub(super) fn client_window(plan: &Plan) -> usize {
     [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
 }
 
+/// Returns the priority of a host's server as a leader. They differ in a third of the plans without a heavy load.
+pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
+    let mut random = Random::new(plan.seed, "leader priorities");
+    if plan.load.is_some() || !random.per_mille(333) {
+        return 0;
+    }
+    std::iter::repeat_with(|| [0, 0, 1, 2][random.index(4)]).nth(host).unwrap_or_default()
+}
+
 /// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds, unless the
 /// checks of a user's workload would have to expect that.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
@@ -224,23 +233,27 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, (host, directory): (usize, &str), address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    Server::open(directory).listen(address).insecure().configure(|config| {
-        (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
-        config.tcp.secret = secret(&context.plan, Role::Server);
-        config.disk.segment_bytes = nodes.segment_bytes;
-        if context.plan.load.is_some() {
-            // The same ratios as between the defaults.
-            config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
-            config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
-            return;
-        }
-        config.node.overrides.session_limits = session_limits(&context.plan);
-        config.join_timeout = JOIN_TIMEOUT;
-        config.verify_interval = Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
-        config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
-        config.max_client_commands = client_window(&context.plan);
-        config.scrub_interval = Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
-    })
+    Server::open(directory).listen(address).priority(priority(&context.plan, host)).insecure().configure(
+        |config| {
+            (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
+            config.tcp.secret = secret(&context.plan, Role::Server);
+            config.disk.segment_bytes = nodes.segment_bytes;
+            if context.plan.load.is_some() {
+                // The same ratios as between the defaults.
+                config.tcp.max_queue_bytes = 2 * nodes.max_inflight_bytes;
+                config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
+                return;
+            }
+            config.node.overrides.session_limits = session_limits(&context.plan);
+            config.join_timeout = JOIN_TIMEOUT;
+            config.verify_interval =
+                Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
+            config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
+            config.max_client_commands = client_window(&context.plan);
+            config.scrub_interval =
+                Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
+        },
+    )
 }
 
 /// Returns the secret of a role, if the plan uses secrets.

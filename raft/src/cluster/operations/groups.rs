@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use slog::warn;
+
 use super::{
     Operations,
     balance::{LedGroup, balance},
@@ -82,7 +84,20 @@ impl Operations {
         };
         // If that takes long, the server may no longer be healthy.
         self.metadata
-            .retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))
+            .retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))?;
+        let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
+        if desired.wanted().any(|voter| self.priority(voter) > self.priority(server.node_id())) {
+            warn!(
+                self.conditions.logger(),
+                "{server} leads the group {name}, but leadership will return to a server with a higher priority"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the priority of the server that has this replica.
+    fn priority(&self, node: NodeId) -> Option<u32> {
+        self.metadata.snapshot().members.get(ServerId::of(node)).map(|member| member.priority)
     }
 
     /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was healthy a moment ago.
@@ -161,7 +176,7 @@ impl Operations {
         }
     }
 
-    /// Returns the named groups that have a leader, with their healthy voters. Also returns false if more may be ready soon.
+    /// Returns the named groups that have a leader, with their most preferred healthy voters. Also returns false if more may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.peers.collect_status(RESPONSE_TIMEOUT);
         let voters = VoterHealth::new(&status.servers);
@@ -174,6 +189,8 @@ impl Operations {
                 is_complete &= problem.is_none_or(|it| it == Unhealthy::NoAnswer || it.is_fault());
                 problem.is_none()
             });
+            let highest = servers.iter().filter_map(|server| self.priority(*server)).max();
+            servers.retain(|server| self.priority(*server) == highest);
             match leader.filter(|leader| status.servers.contains_key(leader)) {
                 Some(leader) => led.push(LedGroup {
                     group: id,

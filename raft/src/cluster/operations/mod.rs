@@ -19,6 +19,7 @@ use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Skipper};
 use crate::{
     admin::{AdminError, BlockedOn, Operation, refused, spawn_operation},
     env::{Instant, sync::Mutex},
+    health::Conditions,
     metadata::Placement,
     node::RefusalReason,
     protocol::{AdminCommand, Rejection},
@@ -38,6 +39,7 @@ pub(crate) struct Operations {
     peers: Arc<Peers>,
     skipper: Arc<Skipper>,
     rebuilder: Rebuilder,
+    conditions: Conditions,
     /// The operations by the ids that their callers have chosen, each with the time of the last request.
     begun: Mutex<BTreeMap<u64, (Operation, Instant)>>,
 }
@@ -49,6 +51,7 @@ impl Operations {
         peers: &Arc<Peers>,
         skipper: &Arc<Skipper>,
         rebuilder: Rebuilder,
+        conditions: &Conditions,
     ) -> Self {
         Self {
             metadata: Arc::clone(metadata),
@@ -56,6 +59,7 @@ impl Operations {
             peers: Arc::clone(peers),
             skipper: Arc::clone(skipper),
             rebuilder,
+            conditions: conditions.clone(),
             begun: Mutex::default(),
         }
     }

@@ -119,6 +119,7 @@ impl Reporter {
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: env::unix_millis(),
             uptime_ms: millis(self.started.elapsed()),
+            priority: self.metadata.priority,
             main: self.replica_status(&main, &node),
             addresses: self.metadata.public_addresses(),
             read_replicas,

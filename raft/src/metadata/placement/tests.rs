@@ -233,8 +233,11 @@ fn a_group_begins_with_the_lowest_version_that_its_servers_have_reported() {
     let mut cluster = example(4, "orders").1;
     for (node, state_type, version) in [(1, "Shop", 3), (2, "Shop", 2), (3, "Other", 3)] {
         let versions = [(state_type.to_owned(), version)].into();
-        cluster
-            .apply(MetadataCommand::Members(MemberChange::ReportVersions { node: ServerId(node), versions }));
+        cluster.apply(MetadataCommand::Members(MemberChange::ReportProgram {
+            node: ServerId(node),
+            versions,
+            priority: 0,
+        }));
     }
     for (name, on, version) in [("a", &[1][..], 3), ("b", &[1, 2], 2), ("c", &[1, 3], 1), ("d", &[1, 4], 1)] {
         let group = cluster.apply(MetadataCommand::Groups(create(name, on))).1[0];

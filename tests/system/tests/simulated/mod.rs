@@ -35,6 +35,7 @@ mod guest;
 mod health;
 mod large_data;
 mod leader_failure;
+mod leader_priority;
 mod lifecycle;
 mod log_messages;
 mod members;

@@ -6,7 +6,7 @@ use super::repairs::check_repairs_last;
 use crate::{
     plan::ClientRoute,
     servers::{
-        Step, clients,
+        Step, api, clients,
         cluster::ServerCluster,
         hosts::{Host, Hosts},
         ledger::{LATEST, View},
@@ -43,8 +43,32 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     check_digests(cluster)?;
     if !workload::exists() {
         await_health(cluster)?;
+        await_preferred_leaders(cluster)?;
     }
     check_workloads(cluster)
+}
+
+/// Waits until each group is led by a voter with its highest priority. Nothing may fail meanwhile.
+pub(in crate::servers) fn await_preferred_leaders(cluster: &mut ServerCluster) -> Step {
+    // Leadership may pass a server with a medium priority, and each step may have the longest backoff.
+    const BACKOFFS: Duration = Duration::from_secs(2 * 360);
+    let trouble = |ServerCluster { hosts, context, .. }: &ServerCluster| {
+        context.wanted_groups().into_iter().find_map(|group| {
+            let votes = |at: &usize| {
+                hosts[*at].status().is_some_and(|status| match status.group(group) {
+                    Some(placement) => placement.servers.contains(&hosts[*at].address()),
+                    None => group == 0 && status.is_voter(),
+                })
+            };
+            let priority = |at| api::priority(&context.plan, at);
+            let highest = hosts.wanted().into_iter().filter(votes).map(priority).max()?;
+            let actual = hosts.leader_of(group).map_or(0, priority);
+            (actual < highest)
+                .then(|| format!("the leader of group {group} has priority {actual} of {highest}"))
+        })
+    };
+    cluster.run_until(BACKOFFS, |cluster| trouble(cluster).is_none())?;
+    cluster.expect(trouble)
 }
 
 pub(in crate::servers) fn why_group_unsettled(

@@ -15,7 +15,7 @@ use crate::{
     servers::{
         Step,
         api::{self, Request},
-        checks::liveness::PROGRESS,
+        checks::liveness::{PROGRESS, await_preferred_leaders},
         cluster::ServerCluster,
         hosts::Hosts,
         ledger::Command,
@@ -68,6 +68,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
     let id = cluster.context.lock().groups[group].id.filter(|_| group > 0);
     let group = if id.is_some() && cluster.context.wanted_groups().contains(&group) { group } else { 0 };
     cluster.probe(ProbeKind::Call, vec![group])?;
+    await_preferred_leaders(cluster)?;
     // An election that the last fault has caused must be over.
     cluster.run_for(Duration::from_secs(1))?;
     let (before, at) = (leadership(&cluster.hosts, group), cluster.hosts.resolve(group, target)?);
