@@ -12,13 +12,13 @@
 //! the total. No request is read while that is above half of the limit, so that there is room for replies. Above the limit,
 //! a read is refused as busy. A command cannot be refused when it is in the log, so its reply is dropped, and the client
 //! fetches the one that the session has stored. The size of the new message does not matter, so that a message of any size
-//! passes any limit. Each connection has [`GUARANTEED_BYTES`] besides, so small requests never wait for memory.
+//! passes any limit. Each connection has [`GUARANTEED_BYTES`] besides, so one with only small messages never waits for memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -77,6 +77,8 @@ pub(super) struct Account {
     /// The sum of all such accounts, without the amount that is `free` in each.
     total: Arc<AtomicUsize>,
     free: usize,
+    /// Whether a reply did not fit since there last was room.
+    has_lost_reply: AtomicBool,
 }
 
 /// An amount that an account holds until this is dropped.
@@ -207,7 +209,7 @@ impl MetricSource for AdmissionControl {
 
 impl Account {
     fn new(total: Arc<AtomicUsize>, free: usize) -> Arc<Self> {
-        Arc::new(Self { held: Mutex::new(0), total, free })
+        Arc::new(Self { held: Mutex::new(0), total, free, has_lost_reply: AtomicBool::new(false) })
     }
 
     pub(super) fn held(&self) -> usize {
@@ -235,7 +237,7 @@ impl Charge {
         if amount == self.amount {
             return;
         }
-        let Account { held, total, free } = &*self.account;
+        let Account { held, total, free, .. } = &*self.account;
         let mut held = held.lock();
         let before = held.saturating_sub(*free);
         *held = *held - self.amount + amount;
@@ -327,9 +329,17 @@ impl<T> Lanes<T> {
 impl Permit {
     /// Returns whether a read may run: it is not cancelled, and its connection has no more replies than it can take.
     pub(super) fn begin_read(&self) -> bool {
-        let others = self.request.account.held() - self.request.amount;
-        *self.has_begun.get_or_init(|| true)
-            && (others <= GUARANTEED_BYTES || (others <= 2 * CONNECTION_BYTES_MAX && self.has_room()))
+        if !*self.has_begun.get_or_init(|| true) {
+            return false;
+        }
+        let account = &self.request.account;
+        let others = account.held() - self.request.amount;
+        if self.has_room() {
+            account.has_lost_reply.store(false, Ordering::Relaxed);
+            return others <= 2 * CONNECTION_BYTES_MAX;
+        }
+        // After one reply that was too large, the state would probably compute further ones in vain.
+        others <= GUARANTEED_BYTES && !account.has_lost_reply.load(Ordering::Relaxed)
     }
 
     /// Cancels a read unless it has begun. Returns whether it is cancelled.
@@ -347,6 +357,8 @@ impl Permit {
             let mut replies = self.replies.lock();
             let before = replies.amount;
             replies.set(before + bytes);
+        } else {
+            self.request.account.has_lost_reply.store(true, Ordering::Relaxed);
         }
         fits
     }

@@ -252,6 +252,9 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
         _ => (RequestKind::Control, 1),
     };
     NextStep::queued((group, kind), count, move |permit| async move {
+        if kind == RequestKind::Read && !permit.begin_read() {
+            return NextStep::Ready(busy(&permit));
+        }
         let response = charged(forwarder.forward(group, request), |response| response, &permit, max_bytes);
         NextStep::Ready(response.await.applied().unwrap_or(Response::Unknown))
     })

@@ -215,3 +215,16 @@ fn a_client_that_leaves_a_slow_follower_has_one_session() {
         assert_eq!(servers[leader].session_usage().unwrap().sessions, 1);
     });
 }
+
+#[test]
+fn greedy_reads_do_not_run_while_their_replies_would_be_discarded() {
+    simulate(|| {
+        let state = Costly::default();
+        let (server, modest) = state.serve(|config| config.max_client_bytes = 8 * MIB);
+        let _first = burst(Load::Query, Cost::ReplyBytes(12 * MIB), 1);
+        wait_until("the budget is used up", || held(&server) > 8 * MIB);
+        let _second = burst(Load::Query, Cost::ReplyBytes(MIB / 4), 256);
+        sleep(SECOND / 2);
+        assert_eq!(modest.query(Cost::Free).unwrap().runs, 2);
+    });
+}
