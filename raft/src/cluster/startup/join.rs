@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use slog::Logger;
+use slog::{Logger, warn};
 
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
@@ -83,6 +83,8 @@ struct Wait {
     pauses: Backoff,
     /// Reports the wait. The conditions of the running server do not exist yet.
     conditions: Conditions,
+    /// The servers whose different lists have been logged.
+    warned: BTreeSet<String>,
 }
 
 impl Drop for Join<'_> {
@@ -133,7 +135,7 @@ impl Join<'_> {
                 Step::Ask => {
                     // This server fails only after it has told the others that it has given up, so that they fail too.
                     let had_given_up = bootstrap.has_given_up();
-                    self.exchange_states(&mut bootstrap)?;
+                    self.exchange_states(&mut bootstrap, &mut wait)?;
                     if let Some(error) = bootstrap.failure().filter(|_| had_given_up) {
                         return Err(error);
                     }
@@ -150,7 +152,7 @@ impl Join<'_> {
     }
 
     /// Exchanges states with the servers about which this one does not know enough yet.
-    fn exchange_states(&mut self, bootstrap: &mut Bootstrap) -> Result<(), ServerError> {
+    fn exchange_states(&mut self, bootstrap: &mut Bootstrap, wait: &mut Wait) -> Result<(), ServerError> {
         let (from, state) = (self.own.address.clone(), bootstrap.state());
         let request = rpc::Bootstrap(from, state).into();
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
@@ -167,7 +169,13 @@ impl Join<'_> {
                     "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then start again"
                 )));
             }
-            bootstrap.receive(&address, state)?;
+            // No server can tell whose list is right, so all wait until an operator corrects one.
+            if let Err(mismatch) = bootstrap.receive(&address, state) {
+                if wait.warned.insert(address) {
+                    warn!(self.logger, "{mismatch}");
+                }
+                self.last_error = Some(mismatch.to_string());
+            }
         }
         Ok(())
     }
@@ -228,7 +236,12 @@ impl Join<'_> {
 
     fn begin_wait(&self) -> Wait {
         let pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
-        Wait { since: Instant::now(), pauses, conditions: Conditions::new(self.logger.clone()) }
+        Wait {
+            since: Instant::now(),
+            pauses,
+            conditions: Conditions::new(self.logger.clone()),
+            warned: BTreeSet::new(),
+        }
     }
 
     /// Pauses before the next attempt. `what` tells an operator what this server is waiting for.

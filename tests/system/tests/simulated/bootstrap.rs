@@ -99,13 +99,19 @@ fn a_server_waits_a_moment_for_an_address_that_is_being_closed() {
 }
 
 #[test]
-fn initial_members_with_different_lists_are_both_told() {
+fn initial_members_with_different_lists_warn_and_wait_for_a_correction() {
     simulate(|| {
         let list = addresses::<3>();
-        for end in start::<Words, 2>([server(&list[0]).cluster(&list), server(&list[1]).cluster(&list[..2])])
-        {
-            assert_contains(&end.unwrap_err(), "has another list");
-        }
+        let log = Log::default();
+        let right = server(&list[0]).cluster(&list[..2]).logger(log.logger());
+        let started = spawn(move || start_one(right));
+        assert_contains(
+            &start_error(server(&list[1]).cluster(&list).timeout(2 * SECOND)),
+            "has another list",
+        );
+        assert_eq!(log.count("has another list"), 1);
+        let _corrected = start_one(server(&list[1]).cluster(&list[..2]));
+        assert_eq!(started().call(add("a")), Ok(1));
     });
 }
 
