@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate::{
     admin::{Admin, MAIN_GROUP},
+    internals::env::util::is_address,
     transport::tcp::Tls,
 };
 
@@ -228,10 +229,6 @@ pub(crate) enum OperationCommand {
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
-}
-
-fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 /// Parses a time such as `30s` or `5m`.

@@ -18,6 +18,7 @@ use crate::{
     protocol::{Batch, GroupRequest, Replies, Response},
     replica::{Replica, ReplicaSlot},
     typed::CallError,
+    util::is_address,
 };
 
 /// The route to one group. All clones of a handle share it.
@@ -75,8 +76,14 @@ impl GroupRoute {
         if let Some(error) = self.ended() {
             return Err(error);
         }
-        let router = || Router::new(&self.pool, &self.target, preference);
-        Ok(Destination::Remote(self.routers[preference as usize].get_or_init(router)))
+        let router = &self.routers[preference as usize];
+        if router.get().is_none()
+            && self.slot.is_none()
+            && let Some(wrong) = self.pool.seeds().into_iter().find(|seed| !is_address(seed))
+        {
+            return Err(CallError::InvalidAddress(wrong.into()));
+        }
+        Ok(Destination::Remote(router.get_or_init(|| Router::new(&self.pool, &self.target, preference))))
     }
 
     fn ended(&self) -> Option<CallError> {

@@ -18,6 +18,7 @@ use crate::{
     metadata::{MemberInfo, NewMember},
     rpc::{AdmissionControl, RpcServer, Service},
     transport::tcp::{Identity, TcpTransport},
+    util::is_address,
 };
 
 /// The maximum number of connections to a server that has no cluster yet.
@@ -112,9 +113,7 @@ impl Settings {
                     "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
                 ))
             }
-            Some(address)
-                if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) =>
-            {
+            Some(address) if !is_address(address) => {
                 wrong(format!("{address} is not an address with a port: write it as host:port"))
             }
             Some(address) => Ok(address.clone()),

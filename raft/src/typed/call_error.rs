@@ -22,6 +22,9 @@ pub enum CallError {
         "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
     )]
     Unreachable(Arc<str>),
+    /// The [`Client`](crate::Client) was given this address, which lacks a host or a port. Nothing was done.
+    #[error("`{0}` is not an address with a port: write it as host:port")]
+    InvalidAddress(Arc<str>),
     /// The servers and this program do not accept each other's secret or certificate (`docs/guide/security.md`), or only one side
     /// has any. Nothing was done. The text says what is wrong with each server.
     #[error(
@@ -158,6 +161,7 @@ impl CallError {
             Self::Refused(_)
             | Self::Unreachable(_)
             | Self::Unauthenticated(_)
+            | Self::InvalidAddress(_)
             | Self::NoGroup(_)
             | Self::GroupRemoved
             | Self::Forbidden { .. }

@@ -118,3 +118,15 @@ fn a_reply_of_another_type_is_reported_as_such_and_not_as_a_timeout() {
         assert_eq!(server.call(add("a")), Ok(2));
     });
 }
+
+#[test]
+fn an_address_without_a_port_is_named_at_once() {
+    simulate(|| {
+        for address in ["127.0.0.1", "db1", "db1:", "db1:70000", "[::1]", ":7000"] {
+            let client = client::<Words>(&[ADDRESS, address]);
+            let error = Err(CallError::InvalidAddress(address.into()));
+            assert_eq!(takes_ms(0..1, || client.call(add("a"))), error);
+            assert_eq!(takes_ms(0..1, || client.query(count("a"))), error);
+        }
+    });
+}
