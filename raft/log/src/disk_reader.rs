@@ -87,12 +87,15 @@ impl DiskReader {
         for range in ranges {
             let before = entries.len();
             let Err(error) = range.read(self.group.id, &mut entries) else { continue };
-            if self.shared.on_damage == OnDamage::Refuse || is_exhausted(&error) {
+            if is_exhausted(&error) {
+                return Err(StorageError::Full(error));
+            }
+            if self.shared.on_damage == OnDamage::Refuse {
                 return Err(error.into());
             }
             let rest = range.entries.iter().skip(entries.len() - before);
             let mut rest = rest.map(|(id, position)| self.read_single(&range.segment, *id, *position));
-            while let Some(Some(entry)) = rest.next().transpose()? {
+            while let Some(Some(entry)) = rest.next().transpose().map_err(StorageError::Full)? {
                 entries.push(entry);
             }
             if entries.len() < before + range.entries.len() {

@@ -118,6 +118,7 @@ impl Header {
                 Err(Damage::new(path, 0, "the two copies of the header differ").into())
             }
             (Ok(header), _) | (_, Ok(header)) => Ok(header),
+            (Err(_), Err(error)) if error.is_exhausted() => Err(error),
             (Err(error @ OpenError::Io { .. }), Err(_)) if error.is_damage() => {
                 Err(Damage::new(path, 0, format!("both copies of the header are lost ({error})")).into())
             }

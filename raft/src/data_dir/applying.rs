@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     env::sync::Mutex,
+    error::ServerError,
     group::GroupId,
     log::{FileSystem, OpenMode},
     node::Method,
@@ -107,14 +108,16 @@ impl Record {
 
 impl ApplyingFile {
     /// Reads what the replicas have done before this start.
-    pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
-        let bytes = atomic_file::read(&*files, &path).unwrap_or_else(|error| {
-            if is_damage(&error) {
+    pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
+        let bytes = match atomic_file::read(&*files, &path) {
+            Ok(bytes) => bytes,
+            Err(error) if is_damage(&error) => {
                 // A page that cannot be read cannot be written in parts either, so only a new file can hold markers.
                 let _removed = files.remove(&path);
+                Vec::new()
             }
-            Vec::new()
-        });
+            Err(source) => return Err(ServerError::Directory { path, source }),
+        };
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;
             let (group, applied, marker, suspects) =
@@ -131,7 +134,7 @@ impl ApplyingFile {
         for group in marked {
             let _written = applying.write(group, false, |record| record.on_start(was_aborted));
         }
-        applying
+        Ok(applying)
     }
 
     /// Returns the detector for a replica that starts with a log up to `until`.
@@ -223,7 +226,7 @@ mod tests {
     /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
     /// group. Returns the entry that was refused, if any.
     fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
-        let applying = Arc::new(ApplyingFile::open(env::file_system(), directory.join("applying")));
+        let applying = Arc::new(ApplyingFile::open(env::file_system(), directory.join("applying")).unwrap());
         for group in [GroupId::MAIN, GroupId(u32::MAX)] {
             let mut detector = applying.detector(group, 10);
             for index in 1..=10 {
@@ -244,8 +247,17 @@ mod tests {
     fn a_file_that_cannot_be_read_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         // A link to a directory can be opened, but neither read nor written.
-        std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap();
+        std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap().unwrap();
         assert_eq!([Some(7); 4].map(|ends_at| run(directory.path(), ends_at))[3], Some(7));
+    }
+
+    #[test]
+    fn lack_of_memory_is_not_taken_for_an_empty_file() {
+        let directory = tempfile::tempdir().unwrap();
+        run(directory.path(), Some(7));
+        let files = crate::observed::Observed::default();
+        files.fail_reads(&[io::ErrorKind::OutOfMemory]);
+        assert!(ApplyingFile::open(Arc::new(files), directory.path().join("applying")).is_err());
     }
 
     #[test]
@@ -262,8 +274,9 @@ mod tests {
         for winners in 0..64_u32 {
             let directory = tempfile::tempdir().unwrap();
             let stays_up = |start: u32| {
-                let applying =
-                    Arc::new(ApplyingFile::open(env::file_system(), directory.path().join("applying")));
+                let applying = Arc::new(
+                    ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap(),
+                );
                 let first = winners >> start & 1;
                 let mut detectors = [first, 1 - first].map(|it| applying.detector(GroupId(it + 1), 9));
                 let call = |index| Call { index, method: Method::Apply };
@@ -278,7 +291,7 @@ mod tests {
     #[test]
     fn the_applied_index_only_grows() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying"));
+        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();
         [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
         run(directory.path(), None);
         assert_eq!(open().applied_before(GroupId::MAIN), 9);
@@ -295,7 +308,7 @@ mod tests {
     #[test]
     fn the_file_does_not_grow_while_groups_come_and_go() {
         let directory = tempfile::tempdir().unwrap();
-        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying"));
+        let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();
         open().on_stopped(GroupId::MAIN, 7);
         for group in 2..20 {
             let applying = open();
@@ -303,6 +316,9 @@ mod tests {
             applying.on_stopped(GroupId(group), 5);
         }
         assert_eq!([1, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
-        assert_eq!(std::fs::read(directory.path().join("applying")).unwrap().len(), 2 * RECORD_BYTES);
+        assert_eq!(
+            std::fs::read(directory.path().join("applying")).unwrap().unwrap().len(),
+            2 * RECORD_BYTES
+        );
     }
 }

@@ -22,6 +22,7 @@ use crate::{
     },
     metadata::{ClusterMetadata, InitialMembers},
     node::internals::checkpoint_index,
+    util::resource_errors::is_damage,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -113,7 +114,10 @@ impl DataDirReport {
         // The path must stay valid if the working directory changes before a plan is executed.
         let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
         let (mut report, skips) = Self::without_log(&directory)?;
-        let states = file_system().list(&directory.join("states")).unwrap_or_default();
+        let states = match file_system().list(&directory.join("states")) {
+            Err(error) if !is_damage(&error) => return Err(RecoveryError::io("read", &directory)(error)),
+            listed => listed.unwrap_or_default(),
+        };
         match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
             // It may be from another cluster, whose entries have the same indexes and terms.
             Ok(log) if report.expects_other_log(log.incarnation()) => {
@@ -155,7 +159,12 @@ impl DataDirReport {
             Err(ServerError::Damaged(damage)) => (None, None, Some(damage)),
             Err(error) => return Err(error.into()),
         };
-        let skips = Skips::open(files, directory.join("skips")).ok();
+        let skips = match Skips::open(files, directory.join("skips")) {
+            Err(ServerError::Directory { path, source }) if !is_damage(&source) => {
+                return Err(RecoveryError::io("read", &path)(source));
+            }
+            opened => opened.ok(),
+        };
         let damage = damage.or_else(|| skips.is_none().then(|| "the file `skips` cannot be read".to_owned()));
         Ok((Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), damage }, skips))
     }

@@ -100,7 +100,7 @@ impl Failures {
         skips.file.repair(logger);
         Ok(Self {
             skips,
-            applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))),
+            applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))?),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
             logger: logger.clone(),

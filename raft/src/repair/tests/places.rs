@@ -179,9 +179,19 @@ fn lack_of_memory_is_not_taken_for_damage() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
     // After the first error, the log reads the entries one by one.
+    for errors in [&[io::ErrorKind::OutOfMemory][..], &[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]] {
+        files.fail_reads(errors);
+        assert!(!own.reader().entries(LogIndex(1), LogIndex(2), usize::MAX).unwrap_err().is_fatal());
+        assert_eq!(own.summary().damaged, []);
+    }
+}
+
+#[test]
+fn lack_of_memory_is_not_taken_for_the_loss_of_the_second_header() {
+    let files = Observed::default();
     files.fail_reads(&[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]);
-    assert!(matches!(own.reader().entries(LogIndex(1), LogIndex(2), usize::MAX), Err(StorageError::Io(_))));
-    assert_eq!(own.summary().damaged, []);
+    let error = Server::try_open(options(&files), &Image::with_terms(1, true, &[1, 1], 2)).err().unwrap();
+    assert!(!error.is_damage(), "{error}");
 }
 
 #[test]
