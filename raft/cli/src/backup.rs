@@ -5,7 +5,10 @@ use std::{
     path::Path,
 };
 
-use quorate::recovery::{Backup, RecoveryError};
+use quorate::{
+    internals::env::fs::follow_links,
+    recovery::{Backup, RecoveryError},
+};
 
 use crate::{
     failure::Failure,
@@ -38,6 +41,12 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
     match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
         // Unlike other operations, this one ends with the command.
         Err(Failure::InProgress(blocker)) => {
+            // Before this backup has begun, the file may belong to another one.
+            if blocker.starts_with("the backup") && !is_standard(file) {
+                let mut unfinished = follow_links(file).last().unwrap_or_default().into_os_string();
+                unfinished.push(".unfinished");
+                let _removed = std::fs::remove_file(unfinished);
+            }
             return Err(Failure::Failed(format!("the backup was given up at the --timeout ({blocker})")));
         }
         end => end?,

@@ -249,8 +249,10 @@ impl Admin {
             // If a server fails from which this one copies a group, everything is copied once more.
             vec![String::new(); 2]
         };
+        let mut output = open().or_else(|error| refused(error.to_string()))?;
+        // From here on, each text begins with "the backup". So the command `quorate` knows that the file is its own.
         blocked_on.set("the backup waits until each group has a leader");
-        let (mut output, mut bytes) = (open().or_else(|error| refused(error.to_string()))?, 0);
+        let mut bytes = 0;
         let mut show_progress = |written: &[u8]| {
             bytes += written.len();
             blocked_on.set(format!("the backup has written {} MiB", bytes >> 20));

@@ -201,3 +201,18 @@ fn a_backup_can_be_checked_with_tar_and_b2sum() {
     let (hash, manifest) = ran.output.split_once("  -\n").unwrap_or_else(|| panic!("{ran:?}"));
     assert_eq!(serde_json::from_str::<serde_json::Value>(manifest).unwrap()["groups"][1]["blake2b"], hash);
 }
+
+#[test]
+fn a_backup_that_times_out_leaves_only_the_earlier_file() {
+    let mut cluster = Cluster::of(3);
+    cluster.servers.truncate(1);
+    let backups = tempfile::tempdir().unwrap();
+    let file = backups.path().join("backup");
+    std::fs::write(&file, "earlier").unwrap();
+    wait_until("a backup has begun before its timeout", || {
+        let ran = cluster.run(&["backup", file.to_str().unwrap(), "--timeout", "2s"]);
+        ran.errors.contains("at the --timeout (the backup")
+    });
+    assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 1);
+    assert_eq!(std::fs::read_to_string(file).unwrap(), "earlier");
+}
