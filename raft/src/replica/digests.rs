@@ -35,6 +35,9 @@ const THREADS: usize = 2;
 /// are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of one processor.
 const PAUSE_FACTOR: u32 = 200;
 
+/// The pause is no longer than this, so that one digest that has hung does not end all comparisons for days.
+const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
 /// A comparison that has found a difference, or has left this server out, is repeated after this many intervals.
 const REPEAT_INTERVALS: u32 = 5;
 
@@ -209,7 +212,7 @@ impl Digests {
 
     fn finish(&self, group: GroupId, index: LogIndex, result: Result<StateHash, String>, took: Duration) {
         let State { digests, computing, fresh, pause_end, without_digest, .. } = &mut *self.state.lock();
-        *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR)).max(*pause_end);
+        *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)).max(*pause_end);
         if let Some(position) = computing.iter().position(|(other, _)| *other == group) {
             computing.remove(position);
         }
@@ -253,6 +256,8 @@ mod tests {
         digests.on_changed(GROUP);
         assert_eq!(digests.take_due(|_| true), None);
         assert!(digests.state.lock().pause_end >= 600_000);
+        digests.finish(GROUP, LogIndex(2), Ok(StateHash::default()), PAUSE_MAX);
+        assert!(digests.state.lock().pause_end <= digests.after(PAUSE_MAX));
     }
 
     #[test]

@@ -380,7 +380,7 @@ mod tests {
     fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
         let mut table = SessionTable::new();
         let ids: Vec<_> =
-            (1..=100).map(|index| table.open(LogIndex(index), 0, SessionOptions::default())).collect();
+            (1..=100).map(|index| table.open(LogIndex(index), index, SessionOptions::default())).collect();
         let begun = table.contents().sessions;
         table.touch(ids[50], LogIndex(101), 0).unwrap();
         let is_copied =

@@ -238,7 +238,12 @@ impl Cluster {
         let stopped = server.stop();
         self.hosts.lock()[at].has_stopped = true;
         // A stop does not wait for ever until the state returns.
-        if matches!(self.load.slow_part, SlowPart::Restore | SlowPart::Stall) { Ok(()) } else { Ok(stopped?) }
+        let may_hang = matches!(self.load.slow_part, SlowPart::Restore | SlowPart::Stall);
+        if may_hang && matches!(stopped, Err(quorate::node::StopReason::Hung(_))) {
+            Ok(())
+        } else {
+            Ok(stopped?)
+        }
     }
 
     fn start_clients(&self, end: Duration) -> Vec<Task<()>> {
