@@ -32,7 +32,8 @@ impl Load {
         scenes: impl FnOnce(&Self) -> Result<(), Box<dyn Error>>,
     ) -> Result<(), Box<dyn Error>> {
         let load = Self::default();
-        let (load, connect) = (&load, &connect);
+        let load = &load;
+        let connect = &connect;
         thread::scope(|scope| {
             let start = |number| scope.spawn(move || load.count(&format!("client {number}"), connect()));
             let clients: Vec<_> = (0..clients).map(start).collect();
@@ -56,7 +57,8 @@ impl Load {
             if self.is_over.load(Relaxed) {
                 break;
             }
-            let (begin, value) = (Instant::now(), count.to_string());
+            let begin = Instant::now();
+            let value = count.to_string();
             let swap = Command::Swap { key: key.to_owned(), value: value.clone(), old: old.replace(value) };
             match call(key, &swap) {
                 Ok(Reply::Done) => {}
@@ -74,7 +76,8 @@ impl Load {
     #[expect(clippy::print_stdout, reason = "examples are there to be watched")]
     pub fn watch(&self, scene: &str, seconds: u64) {
         thread::sleep(Duration::from_secs(seconds));
-        let (requests, slowest) = (self.requests.swap(0, Relaxed), self.slowest_ms.swap(0, Relaxed));
+        let requests = self.requests.swap(0, Relaxed);
+        let slowest = self.slowest_ms.swap(0, Relaxed);
         println!("{scene}\n  {requests} commands. The slowest took {slowest} ms.");
     }
 }

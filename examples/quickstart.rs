@@ -111,7 +111,9 @@ fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
         }
     };
     thread::scope(|scope| {
-        servers.iter().for_each(|server| drop(scope.spawn(|| work(server))));
+        for server in servers.iter() {
+            drop(scope.spawn(|| work(server)));
+        }
         let read = io::stdin().read_line(&mut String::new());
         is_over.store(true, Ordering::Relaxed);
         read.map(drop)

@@ -15,7 +15,8 @@ pub fn replay<Q, A: Clone, T>(
     answers: &[Result<A, CallError>],
     code: impl FnOnce(&dyn Fn(Q) -> Result<A, CallError>) -> T,
 ) -> Result<T, Q> {
-    let (answers, unanswered) = (RefCell::new(answers.iter()), Cell::new(None));
+    let answers = RefCell::new(answers.iter());
+    let unanswered = Cell::new(None);
     let result = code(&|question| {
         let answer = answers.borrow_mut().next().cloned();
         answer.unwrap_or_else(|| {

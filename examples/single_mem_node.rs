@@ -93,7 +93,9 @@ impl Node {
                     self.propose(request);
                     // Requests that have arrived meanwhile are written to the log in the same batch. Later ones wait for the
                     // next turn, or steady input would keep the loop here for ever.
-                    inbox.try_iter().take(inbox.len()).for_each(|request| self.propose(request));
+                    for request in inbox.try_iter().take(inbox.len()) {
+                        self.propose(request);
+                    }
                     // In a larger cluster, pass the messages of other nodes to the core here:
                     // `self.raw.step(envelope)`.
                 }

@@ -75,8 +75,8 @@ const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const PATIENCE: Duration = Duration::from_secs(10);
 
 fn main() -> Result<()> {
-    let (data, secret) =
-        (env::temp_dir().join(format!("three_nodes-{}", process::id())), Secret::generate()?);
+    let data = env::temp_dir().join(format!("three_nodes-{}", process::id()));
+    let secret = Secret::generate()?;
     let mut group = Group::new();
     for id in VOTERS {
         join(&mut group, id, start(id, &data.join(id.to_string()), &secret)?);
@@ -112,7 +112,8 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let storage = log.group(GroupId::DEFAULT, id, Membership::of_voters(VOTERS))?;
 
     let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
-    let (secret, incarnations) = (Some(secret.clone()), Some(directory.join("incarnations")));
+    let secret = Some(secret.clone());
+    let incarnations = Some(directory.join("incarnations"));
     let options = TcpOptions { secret, incarnations, ..TcpOptions::default() };
     // Port 0 means any free port. A real node needs a port that its peers know.
     let transport = TcpTransport::bind("127.0.0.1:0", identity, options, logger.clone())?;
@@ -139,7 +140,9 @@ fn wait_for_leader(group: &Group) -> NodeId {
     loop {
         let cores: Vec<_> = group.values().map(|member| member.node.handle().status().core).collect();
         let leader = cores.iter().find(|core| core.role == StateRole::Leader).map(|core| core.id);
-        if let Some(leader) = leader.filter(|_| cores.iter().all(|core| core.leader == leader)) {
+        if let Some(leader) = leader
+            && cores.iter().all(|core| core.leader == Some(leader))
+        {
             return leader;
         }
         thread::sleep(Duration::from_millis(20));

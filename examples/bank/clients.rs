@@ -40,8 +40,12 @@ impl<B: Replicated<Command = Command, Reply = Option<Cheque>> + Borrow<Bank>> Ty
 
     fn on_done(&mut self, done: Done<B>) {
         match done.result {
-            Ok(Some(cheque)) => _ = self.cheques.insert(done.client, cheque),
-            Ok(None) => _ = self.cheques.remove(&done.client),
+            Ok(Some(cheque)) => {
+                self.cheques.insert(done.client, cheque);
+            }
+            Ok(None) => {
+                self.cheques.remove(&done.client);
+            }
             // The client does not know whether the cheque was cashed. It tries again, which must have no effect if it
             // was.
             Err(_) => {}
@@ -50,7 +54,8 @@ impl<B: Replicated<Command = Command, Reply = Option<Cheque>> + Borrow<Bank>> Ty
 
     /// The simulator calls this for the state of each server after every change.
     fn check(&self, bank: &B) -> Result<(), String> {
-        let (total, before) = (bank.borrow().total(), Bank::new().total());
+        let total = bank.borrow().total();
+        let before = Bank::new().total();
         if total == before { Ok(()) } else { Err(format!("there is {total} in all, and there was {before}")) }
     }
 }

@@ -64,8 +64,13 @@ pub(crate) struct Lease {
 impl Ids {
     /// A worker needs a new lease after about this time. If it crashes, its number stays unused for as long.
     pub(crate) fn new(lease: Duration) -> Self {
-        let (now, epoch_began) = Default::default();
-        Self { now, epoch_began, lease, leased_ms: vec![0; 1 << WORKER_BITS], next_number: 1 }
+        Self {
+            now: Duration::ZERO,
+            epoch_began: Duration::ZERO,
+            lease,
+            leased_ms: vec![0; 1 << WORKER_BITS],
+            next_number: 1,
+        }
     }
 }
 
@@ -127,7 +132,8 @@ impl Generator {
         // If the clock has gone back, or if too many ids are generated in a millisecond, the ids run ahead of the
         // clock.
         let next = self.next.max(now << COUNTER_BITS);
-        let (stamp, counter) = (next >> COUNTER_BITS, next % (1 << COUNTER_BITS));
+        let stamp = next >> COUNTER_BITS;
+        let counter = next % (1 << COUNTER_BITS);
         if stamp >= end {
             return None;
         }

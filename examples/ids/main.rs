@@ -30,7 +30,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("  worker {}: {}", turn % 3 + 1, workers[turn % 3].next_id()?);
     }
 
-    let (mut count, begin) = (0, Instant::now());
+    let mut count = 0;
+    let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(1) {
         workers[0].next_id()?;
         count += 1;

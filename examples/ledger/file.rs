@@ -67,12 +67,14 @@ impl Snapshot {
 
     fn read(&self, file: &FileBackend, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         // The lock keeps the database from changing a block that is not saved yet.
-        let (saved, end) = (lock(&self.saved), offset + buffer.len() as u64);
+        let saved = lock(&self.saved);
+        let end = offset + buffer.len() as u64;
         // The file may have become shorter. The blocks that it has lost are saved.
         let in_file = end.min(file.len()?).saturating_sub(offset) as usize;
         file.read(offset, &mut buffer[..in_file])?;
         for (&start, block) in saved.range(block_of(offset)..end) {
-            let (from, to) = (start.max(offset), end.min(start + block.len() as u64));
+            let from = start.max(offset);
+            let to = end.min(start + block.len() as u64);
             buffer[(from - offset) as usize..(to - offset) as usize]
                 .copy_from_slice(&block[(from - start) as usize..(to - start) as usize]);
         }

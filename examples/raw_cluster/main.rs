@@ -61,7 +61,8 @@ fn send(network: &Network, messages: &mut Vec<Envelope>) {
     let inboxes = network.read().unwrap_or_else(PoisonError::into_inner);
     let deliver = |to, input| inboxes.get(&to).is_some_and(|inbox| inbox.try_send(input).is_ok());
     for envelope in messages.drain(..) {
-        let (from, to) = (envelope.from, envelope.to);
+        let from = envelope.from;
+        let to = envelope.to;
         let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
         let has_arrived = deliver(to, Input::Message(envelope));
         if is_snapshot {
@@ -76,7 +77,8 @@ fn send(network: &Network, messages: &mut Vec<Envelope>) {
 /// `start` starts a node from its files. If there are none, it creates them with the given members.
 fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -> Result<()> {
     let [n1, n2, n3, n4] = [1, 2, 3, 4].map(NodeId);
-    let (mut cluster, first) = (Cluster(BTreeMap::new()), Membership::of_voters([n1, n2, n3]));
+    let mut cluster = Cluster(BTreeMap::new());
+    let first = Membership::of_voters([n1, n2, n3]);
     cluster.0.extend([(n1, start(n1, &first)?), (n2, start(n2, &first)?), (n3, start(n3, &first)?)]);
     let leader = cluster.execute(Request::Put(0, 100))?;
     let (follower, other) = if leader == n3 { (n2, n3) } else { (n3, n2) };

@@ -61,8 +61,17 @@ impl<W: StorageWriter, S: FnMut(&mut Vec<Envelope>)> Node<W, S> {
         // The client looks for the leader itself, so followers refuse its commands.
         let config = Config { forward_proposals: false, ..Config::with_random_seed(id) };
         let raw = RawNode::new(config, storage.reader(), discard_logger())?;
-        let (store, uncompacted_entries, snapshots_received, puts, gets, changes) = Default::default();
-        Ok(Self { raw, storage, send, store, uncompacted_entries, snapshots_received, puts, gets, changes })
+        Ok(Self {
+            raw,
+            storage,
+            send,
+            store: BTreeMap::new(),
+            uncompacted_entries: 0,
+            snapshots_received: 0,
+            puts: BTreeMap::new(),
+            gets: BTreeMap::new(),
+            changes: BTreeMap::new(),
+        })
     }
 
     /// Runs until it is stopped. Returns the number of snapshots that leaders have sent to this node.

@@ -38,7 +38,8 @@ impl FileStorage {
         let path = directory.join("log");
         let empty_log = record(&frame(INITIAL_MEMBERS, &wire::encode_membership(initial)));
         let contents = if path.try_exists()? { fs::read(&path)? } else { empty_log };
-        let (mut memory, mut rest) = (MemStorage::new(), contents.as_slice());
+        let mut memory = MemStorage::new();
+        let mut rest = contents.as_slice();
         while let Some((sum, parts, after)) = split_frame(rest)
             && sum == checksum(parts)
         {
@@ -58,7 +59,8 @@ impl FileStorage {
 
     /// Encodes everything that is in memory. `snapshot` is the latest one.
     fn encode_all(&self, snapshot: &Snapshot) -> Result<Vec<u8>, StorageError> {
-        let (mut next, last) = (self.memory.first_index()?, self.memory.last_index()?);
+        let mut next = self.memory.first_index()?;
+        let last = self.memory.last_index()?;
         let index = next.previous();
         let base = EntryId { term: self.memory.term(index)?, index };
         let mut all = Ready { hard_state: Some(self.memory.hard_state()), ..Ready::default() };

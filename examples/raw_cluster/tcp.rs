@@ -46,7 +46,8 @@ fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Resul
     let (sender, inbox) = bounded(4096);
     transport.attach(ChannelInbox(sender.clone()));
 
-    let (mut tcp, own_transport) = (transport.sender(), transport.clone());
+    let mut tcp = transport.sender();
+    let own_transport = transport.clone();
     let node = Node::new(id, storage, move |messages| tcp.send(messages))?;
     let thread = thread::spawn(move || {
         let result = node.run(&inbox);
@@ -59,7 +60,8 @@ fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Resul
 /// The scenario includes the transfer of a snapshot, restarts, and a change of members.
 #[test]
 fn the_scenario_runs_with_disk_storage_and_tcp() {
-    let (data, secret) = (tempfile::tempdir().unwrap(), Secret::generate().unwrap());
+    let data = tempfile::tempdir().unwrap();
+    let secret = Secret::generate().unwrap();
     let mut transports = BTreeMap::<NodeId, TcpTransport>::new();
     run_scenario(|id, initial| {
         let directory = data.path().join(id.to_string());

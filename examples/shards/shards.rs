@@ -58,7 +58,7 @@ impl Replicated for Slots {
                     let data = if new.step.1 { new.data } else { slot.data.take() };
                     *slot = Slot { data, ..new };
                 }
-                (None, Slot { data: slot.data.clone().filter(|_| !slot.step.1), ..*slot })
+                (None, Slot { data: if slot.step.1 { None } else { slot.data.clone() }, ..*slot })
             }
         }
     }

@@ -36,11 +36,14 @@ impl Replicated for GuestBook {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let (directory, id) = (tempfile::tempdir()?, NodeId(1));
+    let directory = tempfile::tempdir()?;
+    let id = NodeId(1);
     for (run, name) in (1..).zip(["Ada", "Grace", "Barbara"]) {
         let storage = RedbLog::open(&directory.path().join("log.redb"), &Membership::of_voters([id]))?;
-        let (transport, logger) = (MemNetwork::new().transport(id), Logger::root(Discard, o!()));
-        let (config, state) = (Config::new(id, run), Typed::<GuestBook>::default());
+        let transport = MemNetwork::new().transport(id);
+        let logger = Logger::root(Discard, o!());
+        let config = Config::new(id, run);
+        let state = Typed::<GuestBook>::default();
         let node = Node::start(config, Options::default(), state, storage, transport, logger)?;
 
         let outcome =

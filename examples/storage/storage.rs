@@ -104,7 +104,8 @@ impl StorageWriter for RedbLog {
         // Sync first, so that the reader sees a staged snapshot from the leader. Check outside of `change`, because the node
         // goes on after `Compacted`.
         self.sync()?;
-        let (reader, EntryId { term, index }) = (self.reader(), snapshot.last);
+        let reader = self.reader();
+        let EntryId { term, index } = snapshot.last;
         if index <= reader.initial_state()?.snapshot_index {
             return Err(StorageError::Compacted(index));
         }
@@ -147,7 +148,9 @@ impl Storage for RedbReader {
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         self.read(|transaction| {
-            let (log, mut entries, mut bytes) = (transaction.open_table(LOG)?, Vec::new(), 0);
+            let log = transaction.open_table(LOG)?;
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             if first <= index_of(log.first()?)? {
                 return Err(StorageError::Compacted(first).into());
             }

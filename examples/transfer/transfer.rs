@@ -65,14 +65,19 @@ impl Replicated for Bank {
             }
             Command::Decide { number, commit } => {
                 match self.outgoing.remove(&number) {
-                    Some(_) if commit => _ = self.committed.insert(number),
+                    Some(_) if commit => {
+                        self.committed.insert(number);
+                    }
                     Some((from, amount)) => *self.accounts.entry(from).or_default() += u64::from(amount),
                     None => {} // It was decided earlier.
                 }
                 self.committed.get(&number).copied()
             }
             Command::Finish { number, commit } => {
-                let (to, amount) = self.incoming.remove(&number).filter(|_| commit)?;
+                let (to, amount) = self.incoming.remove(&number)?;
+                if !commit {
+                    return None;
+                }
                 *self.accounts.entry(to).or_default() += u64::from(amount);
                 Some(number)
             }

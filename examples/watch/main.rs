@@ -16,13 +16,16 @@ use watch::{Command, News, Store, next_news};
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7431, || Store::keeping(1_000))?;
     let client = Client::connect(cluster.addresses());
-    let (watcher, mut known) = (client.clone(), None);
+    let watcher = client.clone();
+    let mut known = None;
     let watching = thread::spawn(move || -> Result<(), CallError> {
         loop {
             match next_news(&watcher, "temperature/", &mut known)? {
                 News::All(values) => println!("The initial values are {values:?}."),
                 News::Changes(changes) => {
-                    changes.iter().for_each(|change| println!("{change:?}"));
+                    for change in changes.iter() {
+                        println!("{change:?}");
+                    }
                     if changes.iter().any(|change| change.value.is_none()) {
                         return Ok(());
                     }

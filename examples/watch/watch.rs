@@ -56,7 +56,8 @@ impl Store {
 
     /// Returns the news after a position, and the position after them. `None` if there are none.
     pub(crate) fn news(&self, prefix: &str, after: Option<Position>) -> Option<(Position, News)> {
-        let (now, forgotten) = ((self.epoch, self.last), self.last - self.changes.len() as u64);
+        let now = (self.epoch, self.last);
+        let forgotten = self.last - self.changes.len() as u64;
         // Before the first change, the store is empty in every epoch.
         let is_known = |(epoch, last): &Position| (*epoch >= self.epoch || *last == 0) && *last >= forgotten;
         let Some(after) = after.filter(is_known).map(|(epoch, last)| (epoch.max(self.epoch), last)) else {

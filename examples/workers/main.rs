@@ -61,7 +61,9 @@ fn work(changes: impl Iterator<Item = LeadershipChange>, server: &str, client: &
     for change in changes {
         let LeadershipChange::Started(guard) = change else { continue };
         let printer = |task, jams_at| -> Box<dyn Worker> {
-            let (server, token, client) = (server.to_owned(), guard.token(), client.clone());
+            let server = server.to_owned();
+            let token = guard.token();
+            let client = client.clone();
             Box::new(Printer { task, server, token, client, turn: None, jams_at })
         };
         // Each invoice needs its envelope, so these two workers are always restarted together.
@@ -83,7 +85,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7449, Tasks::default)?;
     let client = Client::connect(cluster.addresses());
     for (address, server) in cluster.addresses().to_vec().into_iter().zip(&cluster.servers) {
-        let (changes, client) = (server.leadership(), client.clone());
+        let changes = server.leadership();
+        let client = client.clone();
         thread::spawn(move || work(changes, &address, &client));
     }
     thread::sleep(Duration::from_secs(5));

@@ -38,7 +38,9 @@ impl Supervisor {
 impl Worker for Supervisor {
     fn start(&mut self) {
         self.failures.clear();
-        self.workers.iter_mut().for_each(|worker| restart(worker, Duration::ZERO));
+        for worker in &mut self.workers {
+            restart(worker, Duration::ZERO);
+        }
     }
 
     fn step(&mut self, now: Duration) -> Result<Duration, String> {
@@ -55,7 +57,9 @@ impl Worker for Supervisor {
                     // The delay doubles after each failure, so that an overloaded resource can recover.
                     let due = now + Duration::from_millis(100 << self.failures.len());
                     let failed = if self.restarts_all { 0..self.workers.len() } else { at..at + 1 };
-                    self.workers[failed].iter_mut().for_each(|worker| restart(worker, due));
+                    for worker in self.workers[failed].iter_mut() {
+                        restart(worker, due);
+                    }
                 }
             }
         }

@@ -75,7 +75,9 @@ fn main() -> maelstrom::Result {
                 let news = vec![(known.source.clone(), number, message)];
                 known.add(news.clone());
                 let news = Request::News { news };
-                node.others().iter().for_each(|other| node.send(other, &news));
+                for other in node.others().iter() {
+                    node.send(other, &news);
+                }
             }
             Request::Read => {
                 return Ok(json!({ "messages": known.messages.values().collect::<Vec<_>>() }));
@@ -92,7 +94,9 @@ fn main() -> maelstrom::Result {
                 let distance = 1 << (known.rounds % (node.others().len().max(1).ilog2() + 1));
                 let mut ring = node.names().iter().cycle().skip_while(|name| *name != node.name());
                 let lack = Request::Lack { complete: known.complete.clone() };
-                ring.nth(distance).iter().for_each(|other| node.send(other, &lack));
+                if let Some(other) = &ring.nth(distance) {
+                    node.send(other, &lack);
+                }
             }
         }
         Ok(json!({}))

@@ -122,16 +122,15 @@ impl Node {
         let storage = MemStorage::with_voters(names.keys().copied());
         let raw = RawNode::new(Config::with_random_seed(*id), storage.clone(), discard_logger())?;
         reply(init, json!({ "type": "init_ok" }))?;
-        let (store, reads, forwards) = Default::default();
         Ok(Self {
             raw,
             storage,
-            store,
+            store: HashMap::new(),
             commands_since_snapshot: 0,
             name: init.dest.clone(),
             names,
-            reads,
-            forwards,
+            reads: HashMap::new(),
+            forwards: HashMap::new(),
         })
     }
 

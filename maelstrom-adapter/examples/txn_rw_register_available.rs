@@ -84,12 +84,16 @@ fn main() -> maelstrom::Result {
                 return Ok(json!({ "txn": txn }));
             }
             Request::Merge { writes } => {
-                writes.into_iter().for_each(|(key, value, time)| store.write(key, value, time));
+                for (key, value, time) in writes {
+                    store.write(key, value, time);
+                }
             }
             Request::Share if store.news.is_empty() => {}
             Request::Share => {
                 let writes = Request::Merge { writes: std::mem::take(&mut store.news) };
-                node.others().iter().for_each(|other| node.deliver(other, &writes));
+                for other in node.others().iter() {
+                    node.deliver(other, &writes);
+                }
             }
         }
         Ok(json!({}))

@@ -106,7 +106,9 @@ impl Relay {
             Some(node) => peer.passed_on = Some((now, node)),
             None => peer.heard = Some(now),
         }
-        (peer.asked, peer.questions, peer.heard_through) = (None, 0, heard_through);
+        peer.asked = None;
+        peer.questions = 0;
+        peer.heard_through = heard_through;
     }
 }
 

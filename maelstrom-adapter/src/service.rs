@@ -76,7 +76,8 @@ impl<S: Replicated> Service<S> {
         cluster: Cluster,
         outbox: &Outbox,
     ) -> Result {
-        let (id, seed) = (cluster.own_id(), self.options.seed());
+        let id = cluster.own_id();
+        let seed = self.options.seed();
         let names = cluster.names();
         info!(self.logger, "this is {} of {} nodes", cluster.own_name(), names.len(); "seed" => seed, "boot" => boot_count);
         let logger = with_names(self.logger.clone(), names);

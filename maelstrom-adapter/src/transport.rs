@@ -94,8 +94,8 @@ impl Links {
         if origin.is_some() && target.is_some() {
             return Err(PeerError::PassedOnTwice);
         }
-        let (from, to) =
-            (origin.as_deref().unwrap_or(sender), target.as_deref().unwrap_or(self.cluster.own_name()));
+        let from = origin.as_deref().unwrap_or(sender);
+        let to = target.as_deref().unwrap_or(self.cluster.own_name());
         if self.cluster.id_of(from) != Some(envelope.from) || from == self.cluster.own_name() {
             return Err(PeerError::Stranger { from: from.to_owned() });
         }
@@ -127,7 +127,8 @@ impl Links {
         );
         let Route { through, heard_through } =
             self.relay.lock().on_send(to, is_question, self.begin.elapsed());
-        let (names, own_name) = (self.cluster.names(), self.cluster.own_name());
+        let names = self.cluster.names();
+        let own_name = self.cluster.own_name();
         let name = |node: usize| names.get(node).map(|name| Cow::Borrowed(name.as_str()));
         let heard_through: Option<Vec<_>> =
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());

@@ -154,7 +154,8 @@ impl<'a> Envelope<'a> {
         let Line { src, dest, body } = serde_json::from_slice(line)?;
         let reserved: Reserved<'a> = serde_json::from_str(body.get())?;
         let integer = |value: Option<&RawValue>| value.and_then(|value| value.get().parse().ok());
-        let (msg_id, in_reply_to) = (integer(reserved.msg_id), integer(reserved.in_reply_to));
+        let msg_id = integer(reserved.msg_id);
+        let in_reply_to = integer(reserved.in_reply_to);
         let kind = reserved.kind.and_then(|kind| unquoted(kind.get())).unwrap_or_default();
         Ok(Self { src, dest, kind, msg_id, in_reply_to, body: body.get() })
     }

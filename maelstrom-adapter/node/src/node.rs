@@ -72,7 +72,8 @@ impl Node {
             let others = names.iter().filter(|other| **other != name).cloned().collect();
             let name: Arc<str> = name.into();
             let sender = name.clone();
-            let (neighbours, inbox) = (OnceLock::new(), OnceLock::new());
+            let neighbours = OnceLock::new();
+            let inbox = OnceLock::new();
             let shared = Shared { name, names, others, neighbours, outbox, calls, schedule, inbox };
             return Ok(Self { shared: Arc::new(shared), sender });
         };

@@ -236,7 +236,9 @@ impl<H: Handler> Reader<H> {
         let is_first = self.node.is_none();
         let result = self.initialized(envelope);
         let is_answered = H::ANSWERS_INIT && is_first && result.is_ok();
-        if let Some(address) = envelope.return_address(&self.outbox).filter(|_| !is_answered) {
+        if let Some(address) = envelope.return_address(&self.outbox)
+            && !is_answered
+        {
             address.answer(&result);
         }
         for line in std::mem::take(&mut self.early).split(|byte| *byte == b'\n') {

@@ -102,7 +102,8 @@ struct Task {
 
 impl Task {
     fn new(message: &Message<'_>) -> Self {
-        let (kind, body) = (message.kind().to_owned(), message.body().to_owned());
+        let kind = message.kind().to_owned();
+        let body = message.body().to_owned();
         Self { node: message.node.asked_by(message.sender()), kind, body, address: message.return_address() }
     }
 
@@ -137,21 +138,25 @@ impl<H: Fn(Task) + Send + Sync + 'static> raw::Handler for Typed<H> {
     const ANSWERS_INIT: bool = true;
 
     fn init(&mut self, node: &Node, init: &Message<'_>) -> Result {
-        let (handle, workers) = (self.handle.clone(), self.workers.clone());
+        let handle = self.handle.clone();
+        let workers = self.workers.clone();
         node.open_inbox(Box::new(move |node, body, then| {
-            let (handle, task) = (handle.clone(), Task { node, kind: kind_of(&body), body, address: None });
+            let handle = handle.clone();
+            let task = Task { node, kind: kind_of(&body), body, address: None };
             workers.push(move || {
                 handle(task);
                 then();
             });
         }));
-        let (handle, task) = (self.handle.clone(), Task::new(init));
+        let handle = self.handle.clone();
+        let task = Task::new(init);
         self.workers.begin_with(move || handle(task));
         Ok(())
     }
 
     fn receive(&mut self, message: &Message<'_>) {
-        let (handle, task) = (self.handle.clone(), Task::new(message));
+        let handle = self.handle.clone();
+        let task = Task::new(message);
         self.workers.push(move || handle(task));
     }
 

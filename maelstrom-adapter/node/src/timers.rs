@@ -60,7 +60,8 @@ impl Node {
 fn repeat(node: Node, body: String, interval: Duration, due: Instant) {
     let schedule = node.schedule().clone();
     schedule.at(due, move || {
-        let (next, message) = (node.clone(), body.clone());
+        let next = node.clone();
+        let message = body.clone();
         node.handle_own(message, move || {
             repeat(next, body, interval, Instant::now().max(later(due, interval)));
         });

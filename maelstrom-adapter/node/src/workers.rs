@@ -67,13 +67,16 @@ impl Workers {
 
     /// Runs `job` in a thread, and lets all later jobs wait until it is finished.
     pub(crate) fn begin_with(&self, job: impl FnOnce() + Send + 'static) {
-        let (workers, (begin, begun)) = (self.clone(), mpsc::channel());
+        let workers = self.clone();
+        let (begin, begun) = mpsc::channel();
         self.push(move || {
             // This waits until later jobs are really held back.
             let _ = begun.recv();
             job();
             let held = lock(&workers.shared.state).held.take();
-            held.into_iter().flatten().for_each(|job| workers.push_boxed(job));
+            for job in held.into_iter().flatten() {
+                workers.push_boxed(job);
+            }
         });
         lock(&self.shared.state).held = Some(Vec::new());
         let _ = begin.send(());

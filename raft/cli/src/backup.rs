@@ -57,7 +57,8 @@ pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
 }
 
 pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(), Failure> {
-    let (backup, bar) = (open(file).map_err(Failure::of)?, progress_bar(PROGRESS));
+    let backup = open(file).map_err(Failure::of)?;
+    let bar = progress_bar(PROGRESS);
     let backup = if accept_loss { backup.accept_loss() } else { backup };
     match backup.restore(into, move |bytes| bar.set_position(bytes)) {
         Ok(manifest) => print(format_args!("{manifest}\n{}", next_steps(into))),

@@ -41,7 +41,8 @@ fn main() -> ExitCode {
 }
 
 fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
-    let (options, json) = (&options, options.json);
+    let options = &options;
+    let json = options.json;
     if options.timeout.is_some() && !matches!(command, Command::Operation(_) | Command::Backup { .. }) {
         return Err(Failure::Usage("--timeout is only for changes and backups: leave it out".to_owned()));
     }

@@ -57,7 +57,8 @@ pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> 
 /// Waits for the end of an operation. Meanwhile, a terminal shows what it waits for.
 pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Failure> {
     let bar = progress_bar("{spinner} {msg} ({elapsed})");
-    let (begin, timeout) = (Instant::now(), options.timeout.unwrap_or(Duration::MAX));
+    let begin = Instant::now();
+    let timeout = options.timeout.unwrap_or(Duration::MAX);
     loop {
         match operation.wait(timeout.saturating_sub(begin.elapsed()).min(INTERVAL)) {
             Err(AdminError::InProgress(blocker)) if begin.elapsed() < timeout => {

@@ -244,7 +244,8 @@ impl Config {
         if self.lease_reads && !self.check_quorum {
             return Err(ConfigError::LeaseWithoutCheckQuorum);
         }
-        let (election_ticks, heartbeat_ticks) = (self.election_ticks, self.heartbeat_ticks);
+        let election_ticks = self.election_ticks;
+        let heartbeat_ticks = self.heartbeat_ticks;
         if election_ticks <= heartbeat_ticks {
             return Err(ConfigError::ElectionNotAfterHeartbeat { election_ticks, heartbeat_ticks });
         }

@@ -86,7 +86,8 @@ impl Entries {
             let distance = index.0.saturating_sub(run.first().0);
             u32::try_from(distance).unwrap_or(u32::MAX).clamp(self.start, self.end)
         };
-        let (start, end) = (offset(from), offset(to.next()));
+        let start = offset(from);
+        let end = offset(to.next());
         if start >= end {
             return Self::EMPTY;
         }

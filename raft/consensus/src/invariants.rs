@@ -54,7 +54,8 @@ impl StateBeforeCall {
             Role::PreCandidate(_) => {}
             Role::Candidate(candidate) => {
                 assert!(raft.vote == Some(raft.id), "a candidate has voted for {:?}", raft.vote);
-                let (write, next) = (candidate.vote_write, raft.log.next_write());
+                let write = candidate.vote_write;
+                let next = raft.log.next_write();
                 assert!(
                     write <= next,
                     "the candidate's vote is in write {write}, and the next one is {next}"
@@ -66,7 +67,8 @@ impl StateBeforeCall {
 
     /// Checks the term, the vote and the role.
     fn check_election(&self, raft: &Raft) {
-        let (before, now) = (self.leadership, raft.leadership());
+        let before = self.leadership;
+        let now = raft.leadership();
         // Terms only grow (§5.1).
         assert!(now.term >= before.term, "the term went back from {} to {}", before.term, now.term);
         if now.term > before.term {
@@ -99,27 +101,34 @@ impl StateBeforeCall {
         let log = &raft.log;
         assert!(raft.now >= self.now, "the clock went back from {:?} to {:?}", self.now, raft.now);
         // A committed prefix never shrinks.
-        let (before, committed) = (self.committed, log.committed());
+        let before = self.committed;
+        let committed = log.committed();
         assert!(committed >= before, "the commit index went back from {before} to {committed}");
-        let (before, applied) = (self.applied, log.applied());
+        let before = self.applied;
+        let applied = log.applied();
         assert!(applied >= before, "the applied index went back from {before} to {applied}");
         // Otherwise, the state machine would apply an entry twice.
-        let (before, applying) = (self.applying, log.applying());
+        let before = self.applying;
+        let applying = log.applying();
         assert!(applying >= before, "entries after {applying} are applied again, up to {before}");
         // Otherwise, a late report about an earlier write would count for a later one.
-        let (before, next) = (self.next_write, log.next_write());
+        let before = self.next_write;
+        let next = log.next_write();
         assert!(next >= before, "the next write was {before}, and is {next} now");
         // A leader never overwrites or deletes entries in its log; it only appends (§5.3, Leader Append-Only).
         let led_before = self.leadership.role == StateRole::Leader;
         let leads_on = led_before && raft.is_leader() && raft.term == self.leadership.term;
-        let (before, last) = (self.last, log.last_id());
+        let before = self.last;
+        let last = log.last_id();
         assert!(!leads_on || last >= before, "the leader's log ended at {before}, and now it ends at {last}");
     }
 }
 
 /// Checks what is true of a node at any time, whatever its role is.
 pub(super) fn check_state(raft: &Raft) {
-    let (log, term, now) = (&raft.log, raft.term, raft.now);
+    let log = &raft.log;
+    let term = raft.term;
+    let now = raft.now;
     log.check();
     // No entry has a later term than the node itself.
     let last = log.last_id();
@@ -135,13 +144,15 @@ pub(super) fn check_state(raft: &Raft) {
         raft.election_timer
     );
     assert!(raft.leader_heard <= now, "the leader was heard at {:?}, and it is {now:?}", raft.leader_heard);
-    let (shortest, timeout) = (raft.config.election_ticks, raft.election_timeout);
+    let shortest = raft.config.election_ticks;
+    let timeout = raft.election_timeout;
     assert!(timeout >= shortest, "the election timeout is {timeout}, and {shortest} is the shortest");
     assert!(
         timeout / 2 < shortest,
         "the election timeout is {timeout}, more than twice as long as {shortest}"
     );
-    let (write, next) = (raft.vote_write.unwrap_or_default(), log.next_write());
+    let write = raft.vote_write.unwrap_or_default();
+    let next = log.next_write();
     assert!(write <= next, "the vote is in write {write}, and the next one is {next}");
 
     // A node without all entries that it has acknowledged must not be elected, and neither must one whose log is only
@@ -155,19 +166,23 @@ pub(super) fn check_state(raft: &Raft) {
         raft.awaited_transfer.is_none() || leader.is_none(),
         "the outcome of a transfer is open, and {leader:?} leads"
     );
-    let (asked, follows) = (raft.reads.len(), leader.is_some_and(|leader| leader != raft.id));
+    let asked = raft.reads.len();
+    let follows = leader.is_some_and(|leader| leader != raft.id);
     assert!(
         asked == 0 || follows,
         "{asked} reads wait for the answer of a leader, and there is none: {leader:?}"
     );
-    let (won, begun) = (raft.elections.won, raft.elections.begun);
+    let won = raft.elections.won;
+    let begun = raft.elections.begun;
     assert!(won <= begun, "{won} elections were won, and only {begun} were begun");
 }
 
 /// Checks what is true of a leader at any time.
 fn check_leader(raft: &Raft, leader: &Leader) {
-    let (log, first_of_term) = (&raft.log, leader.first_of_term);
-    let (last, committed) = (log.last_id(), log.committed());
+    let log = &raft.log;
+    let first_of_term = leader.first_of_term;
+    let last = log.last_id();
+    let committed = log.committed();
     assert!(raft.vote == Some(raft.id), "the leader has voted for {:?}", raft.vote);
     // The no-op entry that has opened the term is there, and only the leader itself has appended anything since.
     assert!(last.term == raft.term, "the leader of term {} has the last entry {last}", raft.term);
@@ -181,7 +196,8 @@ fn check_leader(raft: &Raft, leader: &Leader) {
         !is_settled || committed >= first_of_term,
         "all is settled, and {first_of_term} is not committed"
     );
-    let (after, bytes) = (leader.uncommitted_after, leader.uncommitted_bytes);
+    let after = leader.uncommitted_after;
+    let bytes = leader.uncommitted_bytes;
     assert!(
         after >= first_of_term,
         "entries after {after} are counted, and the term begins at {first_of_term}"
@@ -219,11 +235,13 @@ fn check_leader(raft: &Raft, leader: &Leader) {
 
 /// Checks what a node is about to write, to apply and to send.
 pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
-    let (log, number) = (&raft.log, ready.number);
+    let log = &raft.log;
+    let number = ready.number;
     let next = log.next_write();
     assert!(number + 1 == next, "the Ready has write {number}, and the next one is {next}");
     if let Some(first) = check_runs(&ready.entries) {
-        let (written, last) = (ready.entries.last().and_then(|run| run.last_id()), log.last_id());
+        let written = ready.entries.last().and_then(|run| run.last_id());
+        let last = log.last_id();
         assert!(written == Some(last), "write {number} ends at {written:?}, and the log at {last}");
         let begin = ready.snapshot.as_ref().map_or(first, |snapshot| snapshot.last.index.next());
         assert!(
@@ -281,7 +299,8 @@ fn check_independence(raft: &Raft, ready: &Ready) {
 /// Checks that the runs follow one another without gaps. Returns the index of the first entry.
 fn check_runs(runs: &[Entries]) -> Option<LogIndex> {
     for pair in runs.windows(2) {
-        let (before, after) = (&pair[0], &pair[1]);
+        let before = &pair[0];
+        let after = &pair[1];
         let next = before.last_index().map(LogIndex::next);
         assert!(next == after.first_index(), "{after} does not follow {before}");
     }
@@ -308,7 +327,8 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         // A pre-vote is about the next election. Other messages were created before the term changed.
         return;
     }
-    let (committed, last) = (raft.log.committed(), raft.log.last_id());
+    let committed = raft.log.committed();
+    let last = raft.log.last_id();
     match message {
         Message::VoteRequest { .. } => {
             assert!(raft.vote == Some(from), "{envelope}, and the candidate has voted for {:?}", raft.vote);

@@ -280,7 +280,8 @@ impl fmt::Display for Message {
             }
             Self::VoteRequest { last, priority, committed, transfer } => {
                 let transfer = if *transfer { " transfer" } else { "" };
-                let (priority, committed) = (show_priority(*priority), show_committed(*committed));
+                let priority = show_priority(*priority);
+                let committed = show_committed(*committed);
                 write!(f, "VoteRequest last={last}{priority}{committed}{transfer}")
             }
             Self::VoteResponse { granted, committed } => {

@@ -442,7 +442,8 @@ impl RawNode {
         if let Some(error) = &self.usage_error {
             return Err(ReadyError::Usage(**error));
         }
-        let (mut ready, dispatched) = (self.spare.take().unwrap_or_default(), self.raft.log.applying());
+        let mut ready = self.spare.take().unwrap_or_default();
+        let dispatched = self.raft.log.applying();
         self.checked(|raft| take_work(raft, &mut ready))?;
         let has_conf_change = dispatched < self.raft.log.latest_change()
             && ready.committed_entries.iter().flatten().any(Entry::is_change);
@@ -634,7 +635,8 @@ impl RawNode {
                 self.raft.logger,
                 "the program that drives this node has made a mistake, so the node stops: {error}"
             );
-            (self.usage_error, self.may_have_ready) = (Some(Box::new(error)), true);
+            self.usage_error = Some(Box::new(error));
+            self.may_have_ready = true;
         }
     }
 

@@ -89,7 +89,8 @@ impl Progress {
             progress::ProgressState::Snapshot { .. } => (ProgressState::Snapshot, 0, 0),
         };
         let progress::Progress { matched, next, snapshot_attempts, recent_active, .. } = *progress;
-        let (paused, snapshot) = (!progress.may_append(), progress.snapshot.clone());
+        let paused = !progress.may_append();
+        let snapshot = progress.snapshot.clone();
         Self {
             matched,
             next,

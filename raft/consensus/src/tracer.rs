@@ -78,7 +78,9 @@ impl RawNode {
         if self.is_traced() {
             let mut tracers = core::mem::take(&mut self.tracers);
             let last = self.raft.log.last_id();
-            tracers.iter_mut().for_each(|tracer| tracer.after(call, self, last));
+            for tracer in tracers.iter_mut() {
+                tracer.after(call, self, last);
+            }
             self.tracers = tracers;
         }
     }
@@ -106,7 +108,8 @@ mod tests {
     /// Otherwise the checks that are built on tracers would pass without having seen anything.
     #[test]
     fn a_tracer_sees_the_calls_after_it_was_added() {
-        let (mut node, (tracer, calls)) = (node(), channel());
+        let mut node = node();
+        let (tracer, calls) = channel();
         node.add_tracer(Box::new(tracer));
         node.tick();
         let _ready = node.ready().unwrap();

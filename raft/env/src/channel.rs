@@ -54,7 +54,8 @@ impl Signal {
 
     /// Returns a function that waits for a change of the channel, or `None` in production.
     fn waiter(&self) -> Option<impl Fn(Option<Duration>) -> bool> {
-        let (key, env) = (Arc::as_ptr(self.0.as_ref()?).addr(), simulated()?);
+        let key = Arc::as_ptr(self.0.as_ref()?).addr();
+        let env = simulated()?;
         Some(move |timeout| env.wait(key, timeout))
     }
 }
@@ -110,7 +111,8 @@ impl<T> Receiver<T> {
     /// Fails after the timeout, or if the channel is empty and all senders are gone.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
         let Some(wait) = self.1.waiter() else { return self.0.recv_timeout(timeout) };
-        let (start, mut has_time) = (Instant::now(), true);
+        let start = Instant::now();
+        let mut has_time = true;
         loop {
             match self.try_recv() {
                 Ok(message) => return Ok(message),

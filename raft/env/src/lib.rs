@@ -103,7 +103,8 @@ pub fn executable_id() -> u64 {
     static ID: OnceLock<u64> = OnceLock::new();
     // The beginning contains the id of the build, or at least the addresses of all sections.
     let read = || -> io::Result<u64> {
-        let (file, mut beginning) = (std::fs::File::open(std::env::current_exe()?)?, Vec::new());
+        let file = std::fs::File::open(std::env::current_exe()?)?;
+        let mut beginning = Vec::new();
         (&file).take(64 << 10).read_to_end(&mut beginning)?;
         Ok(file.metadata()?.len().rotate_left(32) ^ u64::from(crc32fast::hash(&beginning)))
     };

@@ -132,7 +132,9 @@ impl Condvar {
     pub fn notify_one(&self) {
         match simulated() {
             Some(env) => env.wake(self.key(), 1),
-            None => _ = self.0.notify_one(),
+            None => {
+                self.0.notify_one();
+            }
         }
     }
 
@@ -141,14 +143,18 @@ impl Condvar {
     pub fn notify_all(&self) {
         match simulated() {
             Some(env) => env.wake(self.key(), usize::MAX),
-            None => _ = self.0.notify_all(),
+            None => {
+                self.0.notify_all();
+            }
         }
     }
 
     /// Releases the lock until this thread is notified.
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
         match simulated() {
-            Some(env) => _ = unlocked(guard, || env.wait(self.key(), None)),
+            Some(env) => {
+                unlocked(guard, || env.wait(self.key(), None));
+            }
             None => self.0.wait(guard),
         }
     }

@@ -93,7 +93,8 @@ impl FileSystem for LocalFileSystem {
             thread::sleep(LOCK_PAUSE);
         }
         let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-        let (open, mut locked) = (Arc::new(fs::File::open(directory)?), LOCKED_DIRECTORIES.lock());
+        let open = Arc::new(fs::File::open(directory)?);
+        let mut locked = LOCKED_DIRECTORIES.lock();
         locked.retain(|_, open| open.strong_count() > 0);
         locked.insert(directory.to_owned(), Arc::downgrade(&open));
         Ok(Box::new((file, open)))

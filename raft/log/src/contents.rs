@@ -68,7 +68,7 @@ impl GroupContents {
         let report = GroupReport::of(log);
         let state = log.state.read();
         let entry = |index| {
-            let place = state.place(index).filter(|_| !state.damaged.contains_key(&index));
+            let place = if state.damaged.contains_key(&index) { None } else { state.place(index) };
             let place =
                 place.map(|(segment, position)| (segment.path.clone(), position.offset()..position.end()));
             Some(StoredEntry { id: EntryId { index, term: state.term(index).ok()? }, place })

@@ -65,8 +65,8 @@ impl DiskLog {
             (writer.staged.free_bytes() + writer.background.spare_bytes(), writer.background.segment_bytes())
         };
         let shared = &self.open.shared;
-        let (allocated_bytes, free_bytes) =
-            (shared.files.used_bytes(&shared.directory).ok()?, shared.check_free_space(segment_bytes));
+        let allocated_bytes = shared.files.used_bytes(&shared.directory).ok()?;
+        let free_bytes = shared.check_free_space(segment_bytes);
         let used_bytes = allocated_bytes.saturating_sub(unused_bytes);
         Some(DiskUsage { used_bytes, allocated_bytes, free_bytes })
     }

@@ -67,7 +67,9 @@ impl DiskReader {
     #[doc(hidden)]
     pub fn read_damaged_again(&self) {
         let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
-        damaged.into_iter().for_each(|index| self.read_again(index));
+        for index in damaged {
+            self.read_again(index);
+        }
     }
 
     /// Finds out whether the entry at `index` can be read now.
@@ -117,8 +119,8 @@ impl DiskReader {
         id: EntryId,
         position: Position,
     ) -> io::Result<Option<Entry>> {
-        let (range, mut entries) =
-            (ReadRange { segment: Arc::clone(segment), entries: vec![(id, position)] }, Vec::new());
+        let range = ReadRange { segment: Arc::clone(segment), entries: vec![(id, position)] };
+        let mut entries = Vec::new();
         let is_readable = match range.read(self.group.id, &mut entries) {
             Err(error) if is_exhausted(&error) => return Err(error),
             read => read.is_ok(),
@@ -184,7 +186,9 @@ fn read_ranges(
     }
     let damaged = state.damaged.range(first..).next().map(|(index, _)| index.previous());
     let last = last.min(damaged.unwrap_or(state.last_id().index));
-    let (mut next, mut bytes, mut ranges) = (first, 0_usize, Vec::<ReadRange>::new());
+    let mut next = first;
+    let mut bytes = 0_usize;
+    let mut ranges = Vec::<ReadRange>::new();
     while let Some((segment, positions)) = state.positions(next) {
         for &position in positions {
             bytes = bytes.saturating_add(position.payload as usize + Entry::OVERHEAD);
@@ -220,7 +224,8 @@ impl ReadRange {
 
     fn read(&self, group: GroupId, entries: &mut Vec<Entry>) -> io::Result<()> {
         let Some((start, end)) = self.extent() else { return Ok(()) };
-        let (mut buffer, path) = (vec![0; to_usize(end - start)], &self.segment.path);
+        let mut buffer = vec![0; to_usize(end - start)];
+        let path = &self.segment.path;
         self.segment.file.read_exact_at(&mut buffer, start).map_err(|error| {
             io::Error::new(error.kind(), format!("cannot read {} at offset {start}: {error}", path.display()))
         })?;

@@ -151,7 +151,8 @@ impl StorageWriter for DiskStorage {
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
         let last_entry = ready.entries.iter().rev().find_map(Entries::last_id);
         let last = last_entry.or(ready.snapshot.as_ref().map(|snapshot| snapshot.last));
-        let (commit, end) = (hard_state.commit, last.unwrap_or(self.last));
+        let commit = hard_state.commit;
+        let end = last.unwrap_or(self.last);
         // A log that lacks a committed entry could not be opened again.
         if commit > end.index {
             return Err(invalid(format!("entry {commit} is committed, but the log ends at {end}")));

@@ -189,7 +189,8 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         segments.entry(*sequence).and_modify(|report| report.condition = SegmentCondition::Damaged(what));
     }
     let snapshot = |&(group, last): &(GroupId, EntryId)| {
-        let (path, log) = (FileName::Snapshot(group, last).path(directory), replay.log.unwrap_or_default());
+        let path = FileName::Snapshot(group, last).path(directory);
+        let log = replay.log.unwrap_or_default();
         let bytes =
             SnapshotFile::open(files, directory, Owner { log, group }, last).and_then(|file| file.check());
         SnapshotReport { path, group, last, bytes }
@@ -228,7 +229,8 @@ impl GroupReport {
 
 impl SegmentReport {
     fn add(&mut self, write: &Write) {
-        (self.frames, self.end) = (self.frames + write.record.frames.len() as u64, write.end.data);
+        self.frames = self.frames + write.record.frames.len() as u64;
+        self.end = write.end.data;
         self.condition = match write.record.frames[..] {
             [Frame::Seal] => SegmentCondition::Sealed,
             [Frame::Close] => SegmentCondition::Closed,

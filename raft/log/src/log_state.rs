@@ -203,7 +203,8 @@ impl LogState {
     pub(super) fn is_complete(&mut self) -> bool {
         if !self.is_base_known {
             // There are no entries after the snapshot, and none were kept before it.
-            (self.base, self.is_base_known) = (self.start.base, true);
+            self.base = self.start.base;
+            self.is_base_known = true;
         }
         self.first_segment.is_some() && self.base == self.start.base
     }

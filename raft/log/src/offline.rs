@@ -85,7 +85,8 @@ impl OfflineLog {
 
     /// Returns what the log has of a group, which may be nothing.
     pub fn group(&self, group: GroupId) -> OfflineGroup {
-        let (mut parts, mut damage) = (Vec::new(), None);
+        let mut parts = Vec::new();
+        let mut damage = None;
         for log in self.parts.iter().filter_map(|part| part.get(group)) {
             // This also completes the replay. A part between gaps is not expected to pass.
             damage = check_group(&self.shared.directory, log).err().filter(|_| self.damage.is_none());

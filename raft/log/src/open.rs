@@ -116,13 +116,15 @@ fn recover(
     on_damage: OnDamage,
     conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
-    let (files, directory) = (&*options.file_system, &*listing.directory);
+    let files = &*options.file_system;
+    let directory = &*listing.directory;
     let read_options = ReadOptions { mode: OpenMode::ReadWrite, on_damage, expected: None };
     let mut replay = Replay::read(files, listing, read_options, &mut |_, _| {})?;
     let log = replay.check(files, directory, on_damage)?;
     let (last, end) =
         replay.end().ok_or_else(|| Damage::new(directory, 0, "the end of the log is missing"))?;
-    let (segment, may_clear) = (Arc::clone(&last.segment), !replay.groups.has_damaged_entries());
+    let segment = Arc::clone(&last.segment);
+    let may_clear = !replay.groups.has_damaged_entries();
     let mut staged = StagedWrite::new(end, Arc::clone(&segment));
     staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
     let is_confirmed = replay.is_confirmed && !last.is_torn;
@@ -149,32 +151,33 @@ fn recover(
     let shared =
         Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_damage, conditions);
     let background = BackgroundWorker::new(Arc::clone(&shared), options.segment_bytes, spares, next_number);
-    let (segments, segment_gc) =
-        (findings.into_iter().map(|findings| findings.segment).collect(), SegmentGc::default());
+    let segments = findings.into_iter().map(|findings| findings.segment).collect();
+    let segment_gc = SegmentGc::default();
     Ok(LogWriter { shared, background, staged, groups, segments, segment_gc, is_confirmed, is_closed })
 }
 
 /// Plans a placeholder for each unconfirmed entry in a segment, because the next write would confirm it.
 fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
     // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only more careful.
-    for log in
-        groups.iter().filter(|_| findings.end.is_some() && findings.unreadable.is_empty()).collect::<Vec<_>>()
-    {
-        let state = log.state.read();
-        for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
-            if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))
-                && Arc::ptr_eq(segment, &findings.segment)
-            {
-                let placeholder =
-                    segment.codec(log.id).placeholder(EntryId { term, index }, Defect::Unconfirmed);
-                findings.restore(position.offset(), placeholder.to_vec(), None);
+    if findings.end.is_some() && findings.unreadable.is_empty() {
+        for log in groups.iter().collect::<Vec<_>>() {
+            let state = log.state.read();
+            for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
+                if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))
+                    && Arc::ptr_eq(segment, &findings.segment)
+                {
+                    let placeholder =
+                        segment.codec(log.id).placeholder(EntryId { term, index }, Defect::Unconfirmed);
+                    findings.restore(position.offset(), placeholder.to_vec(), None);
+                }
             }
         }
     }
 }
 
 fn log_findings(conditions: &Conditions, findings: &Findings) {
-    let (logger, path) = (conditions.logger(), findings.segment.path.display());
+    let logger = conditions.logger();
+    let path = findings.segment.path.display();
     if findings.has_lost_copies {
         findings.report(conditions);
     }
@@ -185,7 +188,9 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
             findings.damage.len()
         );
     }
-    if let Some(end) = findings.end.filter(|_| findings.is_torn) {
+    if let Some(end) = findings.end
+        && findings.is_torn
+    {
         warn!(
             logger,
             "discarding the incomplete write at offset {} of {path}, which is normal after a power failure; otherwise check the disk",
@@ -196,7 +201,9 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
 
 /// Creates a log.
 fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
-    let (files, sequence, size) = (&*options.file_system, FIRST_SEQUENCE, options.segment_bytes);
+    let files = &*options.file_system;
+    let sequence = FIRST_SEQUENCE;
+    let size = options.segment_bytes;
     let header = Header {
         log: options.overrides.log_seed.unwrap_or_else(random_u64),
         sequence,

@@ -144,7 +144,9 @@ impl DiskLog {
     /// lost, moves everything to a new segment.
     pub fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
         let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
-        let (mut writer, shared, mut findings) = (self.open.writer()?, &self.open.shared, walk.finish());
+        let mut writer = self.open.writer()?;
+        let shared = &self.open.shared;
+        let mut findings = walk.finish();
         for (group, id, position) in invalid {
             let log = writer.groups.get(group);
             let is_new =
@@ -175,7 +177,8 @@ impl DiskLog {
         first: LogIndex,
         last: LogIndex,
     ) -> Option<Vec<Entry>> {
-        let (mut places, mut next) = (BTreeMap::<LogIndex, (Arc<Segment>, EntryId, Position)>::new(), 0);
+        let mut places = BTreeMap::<LogIndex, (Arc<Segment>, EntryId, Position)>::new();
+        let mut next = 0;
         while let Some(SegmentCheck { segment, mut walk, .. }) = self.begin_check_in(next..=u64::MAX).ok()? {
             next = segment.sequence() + 1;
             while let Some(step) = walk.next().ok()? {
@@ -209,8 +212,10 @@ impl DiskLog {
 
     /// Overwrites damaged entries with intact copies. The group may be open.
     pub fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError> {
-        let (_writer, shared) = (self.writer_of(&group.group)?, &self.open.shared);
-        let (mut patched, mut bytes) = (Vec::<Arc<Segment>>::new(), Vec::new());
+        let _writer = self.writer_of(&group.group)?;
+        let shared = &self.open.shared;
+        let mut patched = Vec::<Arc<Segment>>::new();
+        let mut bytes = Vec::new();
         for entry in entries {
             let state = group.group.state.read();
             let place = state
@@ -234,8 +239,12 @@ impl DiskLog {
         }
         patched.dedup_by_key(|segment| segment.sequence());
         patched.iter().try_for_each(|segment| segment.sync()).map_err(|error| shared.fail(error))?;
-        patched.iter().for_each(|segment| segment.file.evict(0, segment.header.size));
-        entries.iter().for_each(|entry| group.read_again(entry.id.index));
+        for segment in patched.iter() {
+            segment.file.evict(0, segment.header.size);
+        }
+        for entry in entries.iter() {
+            group.read_again(entry.id.index);
+        }
         let is_kept =
             entries.iter().all(|entry| !group.group.state.read().damaged.contains_key(&entry.id.index));
         require(is_kept, "the disk has not kept the repaired entries: replace it")

@@ -173,7 +173,9 @@ impl Segment {
             };
             let new = bytes.iter().skip(to_usize(start.saturating_sub(range.start)));
             let old = page.iter_mut().skip(to_usize(range.start.saturating_sub(start)));
-            old.zip(new).for_each(|(old, new)| *old = *new);
+            for (old, new) in old.zip(new) {
+                *old = *new;
+            }
             self.file.write_all_at(&page, start).context("write to", &self.path)?;
         }
         Ok(has_cleared)
@@ -213,7 +215,8 @@ impl SpareFile {
 
     /// Writes the beginning of each zone of the future segment, with the header and an end marker.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
-        let (seed, zones) = (header.seed(), Zones::of(self.size));
+        let seed = header.seed();
+        let zones = Zones::of(self.size);
         zones.start.both().into_iter().try_for_each(|start| {
             let marker = Head::new(seed, zones.start, &[]).encode(seed, start + HEADER_BYTES, &[]);
             let mut page = [header.encode(), marker].concat();

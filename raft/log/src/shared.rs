@@ -43,7 +43,8 @@ impl Shared {
         on_damage: OnDamage,
         conditions: Conditions,
     ) -> Arc<Self> {
-        let (snapshots_begun, failure) = (AtomicU64::new(0), OnceLock::new());
+        let snapshots_begun = AtomicU64::new(0);
+        let failure = OnceLock::new();
         Arc::new(Self {
             files,
             directory,

@@ -74,7 +74,10 @@ impl LogSummary {
     /// Returns the term of the entry at `index`, if that is in the log or is its base.
     pub fn term(&self, index: u64) -> Option<u64> {
         let runs = self.terms.partition_point(|(first, _)| *first <= index);
-        self.terms.get(runs.checked_sub(1)?).filter(|_| index <= self.last).map(|(_, term)| *term)
+        if index > self.last {
+            return None;
+        }
+        self.terms.get(runs.checked_sub(1)?).map(|(_, term)| *term)
     }
 
     /// Returns the term of the last entry.

@@ -73,8 +73,17 @@ pub(super) struct MainLoop<C> {
 
 impl<C: Clock> MainLoop<C> {
     pub(super) fn new(events: Receiver<(NodeKey, Event)>, limit: usize, clock: C) -> Self {
-        let (nodes, requests, timers, touched, tasks) = Default::default();
-        Self { events, nodes, requests, timers, touched, tasks, limit, clock, is_closed: false }
+        Self {
+            events,
+            nodes: BTreeMap::new(),
+            requests: VecDeque::new(),
+            timers: BTreeSet::new(),
+            touched: BTreeSet::new(),
+            tasks: Tasks::default(),
+            limit,
+            clock,
+            is_closed: false,
+        }
     }
 
     /// Runs until the host is dropped and all nodes have stopped.
@@ -124,7 +133,9 @@ impl<C: Clock> MainLoop<C> {
         for key in &touched {
             let Some(node) = self.nodes.get_mut(key) else { continue };
             node.update_timer(&mut self.timers);
-            self.touched.extend(node.driver.has_work().then_some(key));
+            if node.driver.has_work() {
+                self.touched.insert(*key);
+            }
         }
         let mut nodes = touched.iter().filter_map(|key| self.nodes.get(key));
         if let Some(node) = nodes.find(|node| node.driver.raw.leader().is_some()) {
@@ -216,7 +227,9 @@ impl RunningNode {
     /// Ticks the node if that is due, proposes what has arrived, and passes on the work of one `Ready`.
     fn run(&mut self, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
         let driver = &mut self.driver;
-        driver.log_clock.iter_mut().for_each(|clock| clock.advance(now));
+        if let Some(clock) = &mut driver.log_clock {
+            clock.advance(now);
+        }
         if self.ticker.has_missed_tick(now) {
             // More time has passed than the ticks have counted. A leader that was suspended may have been replaced.
             driver.raw.expire_lease();
@@ -302,7 +315,9 @@ impl Driver {
             self.proposals.next(&self.raw, &mut self.context)
         {
             if let Some(clock) = &mut self.log_clock {
-                commands.iter_mut().for_each(|command| clock.stamp(command, &self.raw));
+                for command in commands.iter_mut() {
+                    clock.stamp(command, &self.raw);
+                }
             }
             let proposed = self.raw.propose_all(commands);
             self.proposals.on_proposed(proposed, waiter, &self.raw, self.context.now());
@@ -325,7 +340,8 @@ impl Driver {
 
     fn take_ready(&mut self) -> Result<bool, StopReason> {
         let mut ready = self.raw.ready()?;
-        let (leader, now) = (self.raw.leader(), self.context.now());
+        let leader = self.raw.leader();
+        let now = self.context.now();
         self.context.counters.readys += 1;
 
         // 1. Messages. A leader's appends leave before it has written their entries (thesis §10.2.1).
@@ -337,10 +353,16 @@ impl Driver {
         if let Some(leadership) = ready.leadership {
             self.on_leadership(leadership);
         }
-        self.log_clock.iter_mut().for_each(|clock| clock.on_ready(&ready));
+        if let Some(clock) = &mut self.log_clock {
+            clock.on_ready(&ready);
+        }
         self.membership.on_ready(&ready, &self.raw, &self.context);
-        ready.forwards.drain(..).for_each(|forward| self.proposals.pending.on_forward(forward, leader, now));
-        ready.transfers.drain(..).for_each(|transfer| self.transfers.on_end(transfer, leader));
+        for forward in ready.forwards.drain(..) {
+            self.proposals.pending.on_forward(forward, leader, now);
+        }
+        for transfer in ready.transfers.drain(..) {
+            self.transfers.on_end(transfer, leader);
+        }
         for read in ready.reads.drain(..) {
             has_changed |= self.guards.on_read(read, self.dispatch.applied, self.raw.hard_state().commit);
             self.membership.on_read(read);

@@ -100,7 +100,8 @@ impl Admin {
         name: &str,
         status: &ClusterStatus,
     ) -> Comparison {
-        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0));
+        let begin = Instant::now();
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         loop {
             let mut answers = self.replicas(status.answering(), group).await;
             // A replica that has failed could not tell the index of the entry.
@@ -134,7 +135,8 @@ impl Admin {
         mut replicas: Replicas,
         addresses: &BTreeMap<NodeId, String>,
     ) -> Comparison {
-        let (begin, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, index));
+        let begin = Instant::now();
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, index);
         loop {
             let is_awaited =
                 |it: &ReplicaStatus| it.hash_at(index).is_err_and(|(_, limit)| begin.elapsed() < limit);
@@ -153,7 +155,8 @@ impl Admin {
 impl Comparison {
     /// Decides which replicas are equal at `index`, which differ, and about which nothing is known.
     fn of(group: &str, index: u64, replicas: &Replicas) -> Self {
-        let (mut hashes, mut unchecked) = (Vec::new(), BTreeMap::new());
+        let mut hashes = Vec::new();
+        let mut unchecked = BTreeMap::new();
         let working: Vec<_> =
             replicas.values().flatten().filter(|it| it.failure.is_none()).map(|it| it.server).collect();
         for (server, answer) in replicas {
@@ -166,7 +169,9 @@ impl Comparison {
             }
         }
         let mut by_value = BTreeMap::<u64, Vec<NodeId>>::new();
-        hashes.iter().for_each(|(server, hash)| by_value.entry(hash.value).or_default().push(*server));
+        for (server, hash) in hashes.iter() {
+            by_value.entry(hash.value).or_default().push(*server);
+        }
         let mut states = Vec::from_iter(by_value.into_values());
         states.sort_by_key(|servers| (Reverse(servers.len()), servers[0]));
         // Without a contradiction, all values but the most common one are those of other programs.

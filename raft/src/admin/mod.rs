@@ -174,7 +174,8 @@ impl Admin {
         mut is_met: impl FnMut(&ClusterStatus) -> bool,
     ) -> Result<ClusterStatus, AdminError> {
         // A server that hangs must not use up the time for all checks.
-        let (begin, checker) = (Instant::now(), self.with_timeout(self.timeout.min(TIMEOUT)));
+        let begin = Instant::now();
+        let checker = self.with_timeout(self.timeout.min(TIMEOUT));
         loop {
             match checker.status() {
                 Ok(status) if is_met(&status) => return Ok(status),
@@ -296,7 +297,8 @@ impl Admin {
     /// groups cannot be saved, the others are, and the operation fails with their names: see the
     /// guide (`docs/guide/recovery.md`).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
-        let (admin, path) = (self.clone(), env::fs::absolute(path));
+        let admin = self.clone();
+        let path = env::fs::absolute(path);
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
             admin.save_backup(|| Output::create(&path), blocked_on)
         })
@@ -317,7 +319,8 @@ impl Admin {
         servers: [&dyn Display; N],
         command: impl FnOnce(&Self, [ServerId; N]) -> Result<AdminCommand, AdminError> + Send + 'static,
     ) -> Operation {
-        let (admin, servers) = (self.clone(), servers.map(ToString::to_string));
+        let admin = self.clone();
+        let servers = servers.map(ToString::to_string);
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
             let mut ids = [ServerId::default(); N];
             for (id, server) in ids.iter_mut().zip(&servers) {
@@ -334,7 +337,8 @@ impl GroupAdmin {
     /// # Errors
     /// [`AdminError`] if there is no such group, or none of its replicas answers.
     pub fn status(&self) -> Result<ReplicaStatus, AdminError> {
-        let (group, status) = (self.admin.find_group(&self.name, false)?, self.admin.status()?);
+        let group = self.admin.find_group(&self.name, false)?;
+        let status = self.admin.status()?;
         let replicas = block_on(self.admin.replicas(status.answering(), group));
         let best = replicas.into_values().flatten().max_by_key(ReplicaStatus::rank);
         best.ok_or_else(|| {
@@ -352,7 +356,8 @@ impl GroupAdmin {
     /// [`AdminError`] if there is no such group, or no server could answer. A server that is down is
     /// [unchecked](Comparison::unchecked).
     pub fn verify(&self) -> Result<Comparison, AdminError> {
-        let (group, status) = (self.admin.find_group(&self.name, false)?, self.admin.status()?);
+        let group = self.admin.find_group(&self.name, false)?;
+        let status = self.admin.status()?;
         Ok(block_on(self.admin.verify_group(group, &self.name, &status)))
     }
 

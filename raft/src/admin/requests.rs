@@ -149,14 +149,15 @@ impl Admin {
     /// reached, unless the request `resumes` an operation.
     fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
-        let (begin, mut pauses, mut is_running) =
-            (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, 0), resumes);
+        let begin = Instant::now();
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
+        let mut is_running = resumes;
         loop {
             let outcome = match &self.link {
                 Link::Local(local) => Ok(block_on(Arc::clone(local).serve(request.clone()))),
                 Link::Remote(router) => {
-                    let ((completion, ticket), rest) =
-                        (Completion::ticket(), limit.saturating_sub(begin.elapsed()));
+                    let (completion, ticket) = Completion::ticket();
+                    let rest = limit.saturating_sub(begin.elapsed());
                     router.send(request, Box::new(|it| completion.complete(Outcome::Applied(it))));
                     block_on_timeout(ticket, rest)
                         .and_then(Outcome::applied)
@@ -220,7 +221,8 @@ impl Admin {
     /// Has a server execute an operation, and waits for its end.
     pub(super) fn execute(&self, command: AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let request = AdminRequest::Execute { id: env::random_u64(), command }.into();
-        let (mut response, mut pauses) = (self.request(&request, false)?, Backoff::new(PAUSE.0, PAUSE.1, 0));
+        let mut response = self.request(&request, false)?;
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         while let Response::InProgress(text) = response {
             blocked_on.set(text);
             thread::sleep(pauses.next());

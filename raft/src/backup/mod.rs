@@ -105,7 +105,8 @@ impl Backup {
         };
         // If the backup is damaged, that has caused any other error. Only its end may show this.
         let manifest = self.finish()?;
-        let (restored, missing) = (restored?, manifest.list_missing());
+        let restored = restored?;
+        let missing = manifest.list_missing();
         if !missing.is_empty() && !self.accepts_loss {
             return Err(RecoveryError::LossNotAccepted(format!(
                 "the restore is not finished, because the backup lacks groups. Use another backup, or accept that they begin empty:{missing}"

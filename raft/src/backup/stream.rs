@@ -63,7 +63,8 @@ impl Contents {
 
     /// Adds a member. Ignores the content of a manifest.
     fn add(&mut self, kind: Kind, content: &[u8]) -> Result<(), ReadError> {
-        let (groups, (hash, parts)) = (&mut self.manifest.groups, &mut self.state);
+        let groups = &mut self.manifest.groups;
+        let (hash, parts) = &mut self.state;
         match (kind, groups.last_mut()) {
             (Kind::State, Some(group)) => {
                 hash.update(content);
@@ -74,7 +75,8 @@ impl Contents {
             (Kind::Error, Some(group)) => group.error = Some(String::from_utf8_lossy(content).into_owned()),
             (_, Some(group)) => {
                 let digits = std::mem::take(hash).finalize().into_iter().map(|byte| format!("{byte:02x}"));
-                (group.blake2b, *parts) = (digits.collect::<Vec<_>>().concat(), 0);
+                group.blake2b = digits.collect::<Vec<_>>().concat();
+                *parts = 0;
             }
             (_, None) => {}
         }

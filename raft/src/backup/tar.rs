@@ -27,7 +27,8 @@ impl ReadError {
 
 /// Returns the header of a file that only its owner may read. `name` has at most 100 bytes.
 fn header(name: &str, size: usize) -> [u8; BLOCK_BYTES] {
-    let (mut header, size) = ([0; BLOCK_BYTES], format!("{size:011o}"));
+    let mut header = [0; BLOCK_BYTES];
+    let size = format!("{size:011o}");
     // The name, the mode, the size, blanks in place of the checksum, the type, and the format with its version.
     let fields = [
         (0, name),
@@ -63,7 +64,8 @@ pub(super) fn write_end(output: &mut dyn Write) -> io::Result<()> {
 pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), ReadError> {
     let found = read_exactly(input, BLOCK_BYTES)?;
     let text = |field| str::from_utf8(field).unwrap_or_default().trim_end_matches('\0');
-    let (name, size) = (text(&found[..100]), usize::from_str_radix(text(&found[124..136]), 8));
+    let name = text(&found[..100]);
+    let size = usize::from_str_radix(text(&found[124..136]), 8);
     let size = size.ok().filter(|size| *size <= MEMBER_BYTES_MAX && found == header(name, *size));
     let size =
         size.ok_or(ReadError::Damaged("it is not a backup, or a header does not match its checksum"))?;

@@ -235,7 +235,8 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
-        let (command, seen) = (typed::encode(command.borrow()), typed::encode(seen));
+        let command = typed::encode(command.borrow());
+        let seen = typed::encode(seen);
         Reader::start(
             self,
             |reader| async move { Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?)) },
@@ -398,7 +399,8 @@ impl<S> AsRef<Self> for Group<S> {
 
 impl<S> Clone for Group<S> {
     fn clone(&self) -> Self {
-        let (route, session) = (Arc::clone(&self.route), Arc::clone(&self.session));
+        let route = Arc::clone(&self.route);
+        let session = Arc::clone(&self.session);
         Self { route, session, barrier: self.barrier.clone(), ..*self }
     }
 }

@@ -56,7 +56,8 @@ impl<S: State> ClientBuilder<Client<S>> {
     /// Returns the client. It opens a connection only when it is used for the first time.
     #[must_use]
     pub fn connect(self) -> Client<S> {
-        let (timeout, pool) = (self.timeout, self.into_pool());
+        let timeout = self.timeout;
+        let pool = self.into_pool();
 
         let route = GroupRoute::new(GroupRef::main(), pool, None);
         Client { main: Group::new(route, timeout, Some(Arc::new(CloseBarrier::new()))) }

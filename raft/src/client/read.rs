@@ -198,7 +198,8 @@ impl Reader {
         local: impl Fn(Arc<Replica>, ReadOptions) -> F,
         remote: impl Fn(ReadResult) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let (route, mut pauses) = (&self.route, None);
+        let route = &self.route;
+        let mut pauses = None;
         loop {
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
             let options = ReadOptions { consistency: open.consistency, ..self.options };
@@ -307,7 +308,8 @@ fn send_alone(router: &Arc<Router>, read: Read, options: ReadOptions) -> Ticket<
 
 impl QueryQueue {
     fn push(self: &Arc<Self>, router: &Arc<Router>, read: Read, options: ReadOptions) -> Ticket<Served> {
-        let ((caller, ticket), mut state) = (Completion::ticket(), self.0.lock());
+        let (caller, ticket) = Completion::ticket();
+        let mut state = self.0.lock();
         state.waiting.push_back(Query { read, options, caller });
         self.send_due(router, state);
         ticket
@@ -322,14 +324,17 @@ impl QueryQueue {
         {
             let together = state.waiting.iter().take_while(|query| query.options == first.options);
             let count = batch_len(together.map(|query| query.read.size()), BATCH_BYTES);
-            let (queries, queue, own) =
-                (state.waiting.drain(..count).collect(), Arc::clone(self), Arc::clone(router));
+            let queries = state.waiting.drain(..count).collect();
+            let queue = Arc::clone(self);
+            let own = Arc::clone(router);
             state.in_flight += count;
             let on_end = move |unanswered: Vec<Query>| {
                 let mut state = queue.0.lock();
                 state.in_flight -= count;
                 let wanted = unanswered.into_iter().filter(|query| !query.caller.is_abandoned());
-                wanted.rev().for_each(|query| state.waiting.push_front(query));
+                for query in wanted.rev() {
+                    state.waiting.push_front(query);
+                }
                 queue.send_due(&own, state);
             };
             unlocked(&mut state, || send(router, queries, Box::new(on_end)));
@@ -358,7 +363,9 @@ fn send(router: &Arc<Router>, mut queries: Vec<Query>, on_end: Box<dyn FnOnce(Ve
                 if matches!(error.refusal_reason(), Some(RefusalReason::TooLarge { .. }))
                     && queries.len() > 1 =>
             {
-                queries.drain(..).for_each(|query| send(&sender, vec![query], Box::new(drop)));
+                for query in queries.drain(..) {
+                    send(&sender, vec![query], Box::new(drop));
+                }
                 Vec::new()
             }
             Err(error) => vec![Err(error); queries.len()],

@@ -282,7 +282,8 @@ fn may_concern_one(refusal: &CallError) -> bool {
 impl SessionQueue {
     /// Adds a command.
     fn push(self: &Arc<Self>, command: Command) -> Ticket<CommandResult> {
-        let ((caller, ticket), mut state) = (Completion::ticket(), self.state.lock());
+        let (caller, ticket) = Completion::ticket();
+        let mut state = self.state.lock();
         if state.slots.is_empty() {
             state.reset_pauses();
         }
@@ -320,7 +321,8 @@ impl SessionQueue {
         } else if !state.paused.is_empty() && !mem::replace(&mut state.has_timer, true) {
             let length = state.backoff.next();
             drop(state);
-            let (queue, end) = (Arc::clone(self), Instant::now() + length);
+            let queue = Arc::clone(self);
+            let end = Instant::now() + length;
             wake_after(length, move || queue.on_pause_end(end));
         }
     }
@@ -337,7 +339,8 @@ impl SessionQueue {
     }
 
     fn send(self: &Arc<Self>, sequences: Vec<u64>, commands: Vec<Bytes>) {
-        let (queue, begin) = (Arc::clone(self), Instant::now());
+        let queue = Arc::clone(self);
+        let begin = Instant::now();
         let on_replies = move |outcome: Result<_, _>| {
             let is_retryable = outcome.as_ref().is_err_and(|error| queue.route.is_retryable(error));
             queue.on_outcome(&Attempt { sequences, took: begin.elapsed(), is_retryable }, outcome);
@@ -360,8 +363,11 @@ impl SessionQueue {
         if awaits_leader {
             let queue = Arc::downgrade(self);
             let elected = self.route.await_leader();
-            elected
-                .on_done(move |elected| queue.upgrade().iter().for_each(|queue| queue.on_leader(&elected)));
+            elected.on_done(move |elected| {
+                if let Some(queue) = queue.upgrade() {
+                    queue.on_leader(&elected);
+                }
+            });
         }
     }
 
@@ -381,7 +387,8 @@ impl SessionQueue {
         let sequence = sequence.load(Relaxed);
         let Some(slot) = state.slots.get_mut(&sequence) else { return };
         slot.wait = None;
-        if let Some((refusal, _)) = slot.refusal.clone().filter(|_| !slot.command.is_in_doubt)
+        if let Some((refusal, _)) = slot.refusal.clone()
+            && !slot.command.is_in_doubt
             && (state.paused.remove(&sequence) || state.ready.remove(&sequence))
         {
             drop(state.end(sequence, |command| CommandResult::Refused(refusal, command)));
@@ -432,7 +439,8 @@ impl SessionState {
 
     /// Returns the next request, with the sequence numbers of its commands, if one is due.
     fn take_request(&mut self, options: SessionOptions) -> Option<(Vec<u64>, Vec<Bytes>)> {
-        let (first_outstanding, window) = (*self.slots.first_key_value()?.0, ..self.window_end(options));
+        let first_outstanding = *self.slots.first_key_value()?.0;
+        let window = ..self.window_end(options);
         let mut ready = self.ready.range(window).filter_map(|sequence| self.slots.get(sequence)).peekable();
         let first = *ready.peek()?;
         if first.command.session.or(self.id).is_none() {
@@ -447,7 +455,8 @@ impl SessionState {
         }
         let together = ready.take_while(|slot| !slot.is_alone && slot.command.session.or(self.id).is_some());
         let count = batch_len(together.map(|slot| slot.command.payload.len()), BATCH_BYTES).max(1);
-        let (mut sequences, mut commands) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let mut sequences = Vec::with_capacity(count);
+        let mut commands = Vec::with_capacity(count);
         for _ in 0..count {
             let sequence = self.ready.pop_first()?;
             let Command { payload, session, .. } = &mut self.slots.get_mut(&sequence)?.command;
@@ -513,7 +522,8 @@ impl SessionState {
 
     fn on_refusal(&mut self, sequence: u64, refusal: CallError, attempt: &Attempt) -> Option<WakeUp> {
         use RefusalReason::{RefusedByLeader, TransferringLeadership};
-        let (slot, reason) = (self.slots.get_mut(&sequence)?, refusal.refusal_reason());
+        let slot = self.slots.get_mut(&sequence)?;
+        let reason = refusal.refusal_reason();
         let is_refused_again = reason == Some(RefusedByLeader) && slot.refusal.is_some();
         if attempt.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
             slot.is_alone = true;
@@ -555,8 +565,11 @@ impl SessionState {
                 None
             }
         };
-        self.paused.extend(end.is_none().then_some(sequence));
-        self.end(sequence, end.map(|end| |_| CommandResult::Final(end))?)
+        let Some(end) = end else {
+            self.paused.insert(sequence);
+            return None;
+        };
+        self.end(sequence, |_| CommandResult::Final(end))
     }
 
     /// Takes a command out of the queue, and tells its caller.

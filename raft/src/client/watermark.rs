@@ -48,7 +48,8 @@ impl ReadWatermark {
         if read.consistency == Consistency::Linearizable && read.generation >= mark.generation {
             mark.covered = mark.covered.max(read.before.unindexed);
             if read.generation > mark.generation {
-                (mark.generation, mark.index) = (read.generation, 0);
+                mark.generation = read.generation;
+                mark.index = 0;
             }
         }
         if read.generation == mark.generation {

@@ -334,8 +334,8 @@ impl Backups {
         let stopped = || Ticket::refused(RefusalReason::Stopped);
         let barrier =
             |group: &GroupId| self.replicas.get(*group).map_or_else(stopped, |it| it.read_barrier());
-        let (barriers, mut end): (Vec<_>, _) =
-            (groups.iter().map(barrier).collect(), sleep(RESPONSE_TIMEOUT / 2));
+        let barriers: Vec<_> = groups.iter().map(barrier).collect();
+        let mut end = sleep(RESPONSE_TIMEOUT / 2);
         let mut blockers = Vec::new();
         for (group, barrier) in groups.iter().zip(barriers) {
             blockers.push(match until(&mut end, barrier).await {

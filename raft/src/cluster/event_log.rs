@@ -61,7 +61,8 @@ impl Drain for RecordingDrain {
             if group.is_none() || !matches!(kind, "election" | "follow" | "membership") {
                 let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
                 let text = format!("{}{of_group}", record.msg());
-                let (clock_ms, kind) = (env::unix_millis(), kind.to_owned());
+                let clock_ms = env::unix_millis();
+                let kind = kind.to_owned();
                 self.events.record(Event { clock_ms, kind, text });
             }
         }

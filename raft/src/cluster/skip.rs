@@ -202,7 +202,9 @@ impl Skipper {
     async fn try_to_unblock(&self) {
         for (group, failure) in self.replicas.failures.halted() {
             let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index);
-            if let Some(round) = promised.filter(|_| failure.cause == FailureCause::Promise) {
+            if let Some(round) = promised
+                && failure.cause == FailureCause::Promise
+            {
                 let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
                 drop(self.metadata.replica.submit(command.encode()));
             }

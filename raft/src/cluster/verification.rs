@@ -68,7 +68,9 @@ impl CheckResults {
             self.differences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
         } else if comparison.is_alone() || (comparison.states.len() == 1 && is_complete) {
             self.differences.remove(&group);
-            self.equal_at.extend(is_compared.then_some((group, comparison.index)));
+            if is_compared {
+                self.equal_at.insert(group, comparison.index);
+            }
         }
     }
 }
@@ -154,7 +156,8 @@ impl Verifier {
         let replicas = admin.replicas(addresses.clone(), group).await;
         let comparison =
             admin.compare(group, &self.metadata.name_of(group), index, replicas, &addresses).await;
-        let (own, mut results) = (self.metadata.server.node_id(), self.results.lock());
+        let own = self.metadata.server.node_id();
+        let mut results = self.results.lock();
         // The replica may have left meanwhile.
         if self.replicas.get(group).is_some() {
             results.record(group, own, &comparison);

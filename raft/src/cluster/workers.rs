@@ -22,7 +22,8 @@ impl Workers {
         mut pause: Duration,
         mut step: impl FnMut() -> Duration + Send + 'static,
     ) -> io::Result<()> {
-        let ((running, stopped), (alive, end)) = (LatchGuard::new(), LatchGuard::new());
+        let (running, stopped) = LatchGuard::new();
+        let (alive, end) = LatchGuard::new();
         thread::spawn(name, move || {
             while !stopped.wait(pause) {
                 pause = step();

@@ -30,7 +30,10 @@ impl History {
         if at < before_at + STEP {
             return;
         }
-        let (mut commands, mut queries, mut times, zero) = (0, 0, Durations::default(), Totals::default());
+        let mut commands = 0;
+        let mut queries = 0;
+        let mut times = Durations::default();
+        let zero = Totals::default();
         // If a server has not answered last time, its work since its last answer belongs to earlier points.
         for (earlier, later) in
             status.servers.values().filter_map(|later| Some((before.servers.get(&later.id)?, later)))
@@ -41,7 +44,9 @@ impl History {
             queries += later.totals.queries.saturating_sub(earlier.queries);
             let buckets = later.totals.command_times.since(&earlier.command_times).buckets;
             times.buckets.resize(buckets.len().max(times.buckets.len()), 0);
-            times.buckets.iter_mut().zip(buckets).for_each(|(sum, count)| *sum += count);
+            for (sum, count) in times.buckets.iter_mut().zip(buckets) {
+                *sum += count;
+            }
         }
         #[expect(clippy::cast_precision_loss, reason = "a plot is not that exact")]
         let rate = |count: u64| Some((count as f64 / (at - before_at).as_secs_f64() * 10.0).round() / 10.0);

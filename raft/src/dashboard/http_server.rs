@@ -60,7 +60,8 @@ impl HttpServer {
     /// Creates a server for this listener. The waker stops it.
     pub(super) fn new(listener: std::net::TcpListener) -> io::Result<(Self, Waker)> {
         listener.set_nonblocking(true)?;
-        let (poll, mut listener) = (Poll::new()?, TcpListener::from_std(listener));
+        let poll = Poll::new()?;
+        let mut listener = TcpListener::from_std(listener);
         poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
         let waker = Waker::new(poll.registry(), WAKER)?;
         Ok((Self { poll, listener, connections: BTreeMap::new(), next_number: 0 }, waker))
@@ -103,10 +104,12 @@ impl HttpServer {
             if self.connections.len() >= CONNECTIONS_MAX {
                 self.connections.pop_first();
             }
-            let (number, interest) = (self.next_number, Interest::READABLE | Interest::WRITABLE);
+            let number = self.next_number;
+            let interest = Interest::READABLE | Interest::WRITABLE;
             self.next_number += 1;
             if self.poll.registry().register(&mut stream, Token(number), interest).is_ok() {
-                let (since, request) = (Instant::now(), Vec::new());
+                let since = Instant::now();
+                let request = Vec::new();
                 self.connections.insert(number, Connection { stream, since, request, response: None });
             }
         }

@@ -49,10 +49,9 @@ impl Pages {
     }
 
     pub(super) fn tick(&mut self) {
-        self.reporter
-            .observed()
-            .into_iter()
-            .for_each(|observed| self.history.record(unix_millis(), observed));
+        if let Some(observed) = self.reporter.observed() {
+            self.history.record(unix_millis(), observed);
+        }
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {

@@ -54,9 +54,11 @@ pub(super) fn status(reporter: &Reporter) -> ClusterStatus {
 
 impl<'a> View<'a> {
     pub(super) fn of(own: NodeId, reporter: &Reporter, history: &'a History) -> Self {
-        let (mut status, mut groups) = (status(reporter), reporter.group_statuses(GroupId::MAIN, usize::MAX));
-        let (events, group_count, summary) =
-            (take_events(status.servers.values_mut()), groups.len(), status.health.to_string());
+        let mut status = status(reporter);
+        let mut groups = reporter.group_statuses(GroupId::MAIN, usize::MAX);
+        let events = take_events(status.servers.values_mut());
+        let group_count = groups.len();
+        let summary = status.health.to_string();
         let needs_attention =
             |group: &GroupStatus| group.is_moving || (group.applied.is_some() && group.leader.is_none());
         groups.sort_by_key(|group| (!needs_attention(group), std::cmp::Reverse(group.applied)));

@@ -32,7 +32,10 @@ pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, 
 
 /// Returns the command in an entry of the metadata's log, if it has one.
 pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
-    let command = SessionCommand::decode(entry.data()).ok().filter(|_| entry.kind() == EntryKind::Normal)?;
+    if entry.kind() != EntryKind::Normal {
+        return None;
+    }
+    let command = SessionCommand::decode(entry.data()).ok()?;
     codec::decode(command.payload()?).ok()
 }
 

@@ -142,7 +142,8 @@ impl RestoredCluster {
         let member = InitialMember { address: String::new(), dir_id, created_ms: clock_ms };
         let info = MemberInfo::of_initial_member(InitialMembers::single(node, member), dir_id);
         let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
-        let (files, failed) = (&*file_system(), RecoveryError::io("write to", &self.path));
+        let files = &*file_system();
+        let failed = RecoveryError::io("write to", &self.path);
         // The states outside the log must be durable before the file that makes the directory usable.
         let states = self.path.join("states");
         if files.list(&states).is_ok() {
@@ -202,7 +203,8 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
         names.iter().try_for_each(|name| copy(files, &from.join(name), &to.join(name)))?;
         return files.sync_directory(to);
     }
-    let (source, mut copy) = (File::open(from)?, File::create(to)?);
+    let source = File::open(from)?;
+    let mut copy = File::create(to)?;
     io::copy(&mut BufReader::with_capacity(PIECE_BYTES, source), &mut copy)?;
     copy.sync_all()
 }

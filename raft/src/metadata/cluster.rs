@@ -93,7 +93,8 @@ impl ClusterMetadata {
                 } else {
                     BTreeSet::new()
                 };
-                let (reply, now) = (self.members.apply(change), self.members.servers());
+                let reply = self.members.apply(change);
+                let now = self.members.servers();
                 let changed = if now == before { Vec::new() } else { self.groups.adapt(&now, &down) };
                 (MetadataReply::Members(reply), changed)
             }

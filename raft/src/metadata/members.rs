@@ -140,7 +140,8 @@ impl Member {
 
     fn set_role(&mut self, is_learner: bool) {
         if self.is_learner != is_learner {
-            (self.is_learner, self.generation) = (is_learner, self.generation + 1);
+            self.is_learner = is_learner;
+            self.generation = self.generation + 1;
             if self.state == MemberState::Active {
                 self.state = MemberState::Changing;
             }
@@ -288,12 +289,17 @@ impl MemberTable {
         }
         // A server that is already listed has its own data, so it replaces no other one.
         let known = self.node_of(dir_id);
-        if let Some(by) = self.node_at(&address).filter(|_| known.is_none()) {
+        if let Some(by) = self.node_at(&address)
+            && known.is_none()
+        {
             let may_take = takes_over && self.can_leave(by);
-            let Some(old) = self.members.get_mut(&by).filter(|_| may_take) else {
-                return MemberReply::AddressTaken { by };
+            let old = match self.members.get_mut(&by) {
+                Some(old) if may_take => old,
+                _ => return MemberReply::AddressTaken { by },
             };
-            (old.state, old.is_lost, is_learner) = (MemberState::Leaving, true, old.is_learner);
+            old.state = MemberState::Leaving;
+            old.is_lost = true;
+            is_learner = old.is_learner;
             old.address.clear();
         }
         // A server that is listed at the address has moved too, and will register its new one. If this were refused,
@@ -305,7 +311,8 @@ impl MemberTable {
         self.next = self.next.max(node.0.saturating_add(1));
         let new = Member { is_learner, ..Member::new(String::new(), dir_id, MemberState::Joining) };
         let member = self.members.entry(node).or_insert(new);
-        (member.address, member.is_lost) = (address, false);
+        member.address = address;
+        member.is_lost = false;
         MemberReply::Registered { node }
     }
 

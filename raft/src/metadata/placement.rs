@@ -211,7 +211,7 @@ impl PlacementTable {
             GroupChange::Remove(_) => (GroupReply::Done, None),
             GroupChange::Replace { group, old, new } => {
                 let reply = self.replace(group, old, new, &servers.voters);
-                (reply, Some(group).filter(|_| reply == GroupReply::Done))
+                (reply, (reply == GroupReply::Done).then_some(group))
             }
             GroupChange::MarkConverged { group, generation } => {
                 self.change(group, |it| it.mark_converged(generation))
@@ -251,11 +251,14 @@ impl PlacementTable {
         let Some(last) = self.last.checked_add(1) else { return (GroupReply::Full, None) };
         let mut placement = Placement::new(name, on, clock_ms.max(self.epoch.saturating_add(1)));
         self.fill(&mut placement, &servers.voters, &BTreeSet::new());
-        servers.learners.iter().for_each(|server| placement.add_learner(*server));
+        for server in &servers.learners {
+            placement.add_learner(*server);
+        }
         placement.begin();
         placement.version =
             placement.replicas().map(ServerId::of).map(version_on).min().flatten().unwrap_or(1);
-        (self.last, self.epoch) = (last, placement.epoch);
+        self.last = last;
+        self.epoch = placement.epoch;
         self.put(GroupId(last), placement);
         (GroupReply::Is(GroupId(last)), Some(GroupId(last)))
     }
@@ -287,7 +290,8 @@ impl PlacementTable {
     /// voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
     /// other choice. Returns the groups that have changed.
     pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<ServerId>) -> Vec<GroupId> {
-        let (PlacementTargets { voters, joining, learners }, mut changed) = (servers, Vec::new());
+        let PlacementTargets { voters, joining, learners } = servers;
+        let mut changed = Vec::new();
         for group in self.groups.keys().copied().collect::<Vec<_>>() {
             let Some(mut placement) = self.take(group) else { continue };
             let generation = placement.generation;
@@ -301,8 +305,12 @@ impl PlacementTable {
             placement.remove_learners(|server| {
                 !(needed.contains(&server) || will_grow && voters.contains(&server))
             });
-            needed.iter().for_each(|server| placement.add_learner(*server));
-            changed.extend((placement.generation != generation).then_some(group));
+            for server in needed.iter() {
+                placement.add_learner(*server);
+            }
+            if placement.generation != generation {
+                changed.push(*group);
+            }
             self.put(group, placement);
         }
         changed

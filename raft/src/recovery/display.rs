@@ -26,7 +26,8 @@ impl fmt::Display for DataDirReport {
         let log = held.and_then(|held| MergedLog::of(GroupId::METADATA, &[(0, held)]));
         let metadata = log.map(|log| log.metadata(initial, log.last.index.0)).unwrap_or_default();
         for (&group, held) in &self.groups {
-            let (name, last) = (metadata.name_of(group), held.last().unwrap_or_default());
+            let name = metadata.name_of(group);
+            let last = held.last().unwrap_or_default();
             write!(f, "\n  {name}: up to entry {last}, committed up to {}", held.committed())?;
             // A damaged entry may have changed the voters.
             let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
@@ -49,7 +50,9 @@ impl DataDirReport {
         let mut damage: Vec<_> = runs.by_ref().take(RUNS_SHOWN).collect();
         damage.extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more places")));
         let is_snapshot_damaged = held.parts.last().is_some_and(|part| part.is_snapshot_damaged);
-        damage.extend(is_snapshot_damaged.then(|| "the snapshot".to_owned()));
+        if is_snapshot_damaged {
+            damage.push("the snapshot".to_owned());
+        }
         damage.extend(self.damage.as_ref().map(|_| "see below".to_owned()));
         damage.extend(held.damage.clone());
         match (damage.is_empty(), held.has_lost_entries()) {

@@ -71,7 +71,8 @@ impl RecoveryPlan {
         successor: &mut RestoredCluster,
     ) -> Result<(), RecoveryError> {
         let GroupPlan { group, log, .. } = plan;
-        let (group, from) = (*group, log.snapshot_from);
+        let group = *group;
+        let from = log.snapshot_from;
         let parts = |from| survivors[&from].parts(group, &self.reports[from]);
         // The state on disk must not have moved on either.
         parts(from)?;
@@ -87,7 +88,8 @@ impl RecoveryPlan {
             successor.copy_state(group, &states.join(held.state_name(group)))?;
         }
         for range in &log.entries {
-            let (reader, mut next) = (&parts(range.from)?[range.part], LogIndex(range.first));
+            let reader = &parts(range.from)?[range.part];
+            let mut next = LogIndex(range.first);
             while next <= range.last.index {
                 let entries = reader.entries(next, range.last.index, PORTION_BYTES)?;
                 successor.add_entries(group, &entries, &plan.skipped)?;
@@ -134,7 +136,8 @@ struct Survivor {
 
 impl Survivor {
     fn open(report: &DataDirReport) -> Result<Self, RecoveryError> {
-        let (files, directory) = (file_system(), &report.directory);
+        let files = file_system();
+        let directory = &report.directory;
         let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
         // Do not create the lock file if it is missing, because these directories must not be changed. A running server
         // has created it.

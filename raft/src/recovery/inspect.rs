@@ -148,7 +148,8 @@ impl DataDirReport {
         }
         let (server, log, damage) = match MetaFile::new(file_system(), directory.join("identity")).read() {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
-                let (cluster, node) = (info.initial_members.cluster(), info.node.node_id());
+                let cluster = info.initial_members.cluster();
+                let node = info.node.node_id();
                 let initial_members = info.initial_members;
                 (Some(ServerIdentity { cluster, node, dir_id, initial_members }), log, None)
             }
@@ -190,7 +191,7 @@ impl GroupDataReport {
     ) -> Result<Self, RecoveryError> {
         let found = log.group(group);
         let mut report = Self {
-            replica: server.filter(|_| group <= GroupId::MAIN),
+            replica: if group <= GroupId::MAIN { server } else { None },
             damage: found.damage.as_ref().map(describe),
             is_end_known: found.is_end_known,
             ..Self::default()
@@ -203,7 +204,8 @@ impl GroupDataReport {
         let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
         // Only the user's program can tell which entries a state contains. The end of the log is the only known limit.
         report.has_state = is_complete && report.is_end_known;
-        let (current, intact) = (report.current_snapshot(), log.intact_snapshots(group)?);
+        let current = report.current_snapshot();
+        let intact = log.intact_snapshots(group)?;
         if let Some(part) = report.parts.last_mut() {
             part.is_snapshot_damaged = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
         }
@@ -222,7 +224,8 @@ impl GroupDataReport {
 
     /// Reads all intact entries of a part.
     fn add_part(&mut self, group: GroupId, reader: &DiskReader) -> Result<(), StorageError> {
-        let (mut next, last) = (reader.first_index()?, reader.last_index()?);
+        let mut next = reader.first_index()?;
+        let last = reader.last_index()?;
         while next <= last {
             let entries = match reader.entries(next, last, PORTION_BYTES) {
                 Err(StorageError::Damaged(_)) => {
@@ -239,7 +242,9 @@ impl GroupDataReport {
             next = entries.last_id().map_or(last, |last| last.index).next();
         }
         let part = reader.summary();
-        if let Some(term) = part.term(1).filter(|_| part.base == 0) {
+        if let Some(term) = part.term(1)
+            && part.base == 0
+        {
             let membership = reader.initial_state()?.membership;
             // After a snapshot, the log knows only the membership in that.
             let membership = (part.snapshot == 0).then_some(membership);

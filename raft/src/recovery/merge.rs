@@ -153,7 +153,9 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
 
 /// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other sources.
 fn prove(sources: &mut [Source<'_>], chosen: usize, end: u64) {
-    sources.iter_mut().for_each(|source| source.proved = 0);
+    for source in sources.iter_mut() {
+        source.proved = 0;
+    }
     sources[chosen].proved = end;
     let mut rest: Vec<_> = sources.iter_mut().collect();
     while let Some(best) = (0..rest.len()).max_by_key(|at| rest[*at].proved) {
@@ -201,8 +203,10 @@ impl<'a> Source<'a> {
                 sources.push(Self { from, replica, part, snapshot: None, log, proved: 0 });
             }
             for snapshot in replica.snapshots.iter().rev() {
-                let (index, term) = (snapshot.last.index.0, snapshot.last.term.0);
-                let (commit, terms) = (if snapshot.is_initial { 0 } else { index }, vec![(index, term)]);
+                let index = snapshot.last.index.0;
+                let term = snapshot.last.term.0;
+                let commit = if snapshot.is_initial { 0 } else { index };
+                let terms = vec![(index, term)];
                 let log = LogSummary { commit, base: index, last: index, terms, ..LogSummary::default() };
                 sources.push(Self { from, replica, part: 0, snapshot: Some(snapshot), log, proved: 0 });
             }
@@ -215,7 +219,10 @@ impl<'a> Source<'a> {
         let damaged = self.log.damaged.iter().find(|damaged| damaged.last >= first);
         let intact = damaged.map_or(self.log.last, |damaged| damaged.first.saturating_sub(1));
         let last = intact.min(self.proved);
-        let term = self.log.term(last).filter(|_| self.log.base < first && first <= last)?;
+        if first <= self.log.base || last < first {
+            return None;
+        }
+        let term = self.log.term(last)?;
         Some(EntryRange { from: self.from, part: self.part, first, last: EntryId::new(term, last) })
     }
 

@@ -88,7 +88,8 @@ impl RecoveryPlan {
         })?;
         let [metadata, latest] =
             [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
-        let (mut groups, mut lost) = (vec![own.plan(log, &metadata)], Vec::new());
+        let mut groups = vec![own.plan(log, &metadata)];
+        let mut lost = Vec::new();
         for (group, _) in metadata.groups.groups() {
             let survivors = Survivors::of(group, &reports, &metadata);
             match survivors.merge() {
@@ -235,8 +236,11 @@ impl<'a> Survivors<'a> {
     }
 
     fn plan(&self, log: MergedLog, metadata: &ClusterMetadata) -> GroupPlan {
-        let (group, name) = (self.group, metadata.name_of(self.group));
-        let (last, committed, end) = (log.last, LogIndex(log.committed), LogIndex(log.end));
+        let group = self.group;
+        let name = metadata.name_of(self.group);
+        let last = log.last;
+        let committed = LogIndex(log.committed);
+        let end = LogIndex(log.end);
         let membership = log.membership();
         // A replica with damaged entries still shows which entries it has acknowledged.
         let is_known = |node| {

@@ -261,7 +261,8 @@ impl Repairer {
         if last.index.0 < least {
             return Err(io::Error::other("its state is too old"));
         }
-        let (mut entries, base) = (Vec::new(), reader.summary().base);
+        let mut entries = Vec::new();
+        let base = reader.summary().base;
         while let next = last.index.0 + 1 + entries.len() as u64
             && next <= base
         {

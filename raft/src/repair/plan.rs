@@ -67,7 +67,8 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     if is_running {
         return Some(Step::MakeSnapshot(last.last.min(own.commit).max(first.first)));
     }
-    let (index, term) = (first.first, own.term(first.first)?);
+    let index = first.first;
+    let term = own.term(first.first)?;
     // The last entry of that log is from a later leader, so the log is the beginning of that leader's (§5.3). That leader
     // had every entry which an earlier one commits (§5.4.3), and only earlier ones can count this server's copy.
     let has_replaced = |log: &LogSummary| {
@@ -136,7 +137,8 @@ pub(super) fn quorum_step(
     else {
         return Step::Done;
     };
-    let (index, entries) = (first.first, describe_entries(first.first, first.last));
+    let index = first.first;
+    let entries = describe_entries(first.first, first.last);
     let wait = |rest: String| {
         Step::Wait(format!(
             "{entries} of term {term} cannot be read, and {}{rest}",

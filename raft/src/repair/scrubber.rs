@@ -46,19 +46,22 @@ impl Scrubber {
 
     /// Reads as much as the time since the last step allows, up to a second's worth. Returns the number of bytes.
     pub(crate) fn step(&mut self, log: &DiskLog) -> u64 {
-        let (now, mut bytes) = (Instant::now(), 0);
+        let now = Instant::now();
+        let mut bytes = 0;
         if self.pass.is_none() {
             if self.interval.is_some_and(|interval| self.since.elapsed() >= interval) {
-                let (segments, groups) =
-                    (0..=log.last_segment().unwrap_or_default(), log.groups().unwrap_or_default());
-                (self.pass, self.since) =
-                    (Some(Pass { segments, segment: None, groups, snapshot: None }), now);
+                let segments = 0..=log.last_segment().unwrap_or_default();
+                let groups = log.groups().unwrap_or_default();
+                self.pass = Some(Pass { segments, segment: None, groups, snapshot: None });
+                self.since = now;
             }
             return 0;
         }
         // A read may take `since` into the future, and the next one then waits for that time.
         self.since = self.since.max(now.checked_sub(Duration::from_secs(1)).unwrap_or(self.since));
-        while let Some(pass) = self.pass.as_mut().filter(|_| self.since < now) {
+        while self.since < now
+            && let Some(pass) = &mut self.pass
+        {
             let read = pass.read_segment(log).or_else(|| pass.read_snapshot(log));
             if read.is_none() {
                 self.pass = None;

@@ -104,7 +104,9 @@ impl Digests {
 
     /// Makes a group due after this many intervals, unless it has a time already.
     fn schedule(&self, group: GroupId, intervals: u32) {
-        if let Some(interval) = self.interval.filter(|_| group != GroupId::METADATA) {
+        if let Some(interval) = self.interval
+            && group != GroupId::METADATA
+        {
             let due = || self.after(interval.saturating_mul(intervals));
             self.state.lock().due.entry(group).or_insert_with(due);
         }

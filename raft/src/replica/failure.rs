@@ -144,7 +144,8 @@ impl ApplyGuard {
     }
 
     pub(super) const fn end_entry(&mut self) {
-        (self.applied, self.uncommitted) = (self.index, None);
+        self.applied = self.index;
+        self.uncommitted = None;
     }
 
     /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it yet.
@@ -170,7 +171,8 @@ impl ApplyGuard {
         self.current = (self.group != GroupId::METADATA).then_some((method, None));
         let result = call()?;
         // A state on disk keeps the epoch in memory.
-        (self.current, self.uncommitted) = (None, Some(method).filter(|it| *it != Method::BeginEpoch));
+        self.current = None;
+        self.uncommitted = Some(method).filter(|it| *it != Method::BeginEpoch);
         Ok(result)
     }
 
@@ -219,7 +221,8 @@ impl ApplyGuard {
 
     /// Records that the state was replaced with one that contains the log up to `last`.
     pub(super) fn on_restored(&mut self, last: LogIndex) {
-        (self.applied, self.uncommitted) = (last.0, None);
+        self.applied = last.0;
+        self.uncommitted = None;
         if self.failure.is_some() {
             self.set_failure(None);
             let group = describe_group(&self.name);
@@ -229,7 +232,9 @@ impl ApplyGuard {
 
     /// Records that the calls of a batch have returned.
     pub(super) fn end_batch(&mut self) {
-        self.detector.iter_mut().for_each(|detector| detector.end_batch());
+        if let Some(detector) = &mut self.detector {
+            detector.end_batch();
+        }
         self.detector.take_if(|detector| detector.until <= self.applied);
     }
 

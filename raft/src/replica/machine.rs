@@ -180,7 +180,9 @@ impl ReplicaMachine {
             // The command has had no effect, but its index and its new reply must still be stored.
             self.sessions.replace_response(&command, instead.clone());
             let commands = self.journal.iter_mut().flat_map(|journal| journal.commands.iter_mut().flatten());
-            commands.last().into_iter().for_each(|(.., reply)| *reply = Some(instead.clone()));
+            if let Some((.., reply)) = commands.last() {
+                *reply = Some(instead.clone());
+            }
             self.commit()?;
             response = SessionResponse::Applied(instead);
         }
@@ -213,7 +215,7 @@ impl ReplicaMachine {
         let (Some(journal), Some(database)) = (&mut self.journal, self.state.user.database()) else {
             return Ok(None);
         };
-        let commands = journal.commands.clone().filter(|_| !database.replaces_records());
+        let commands = if database.replaces_records() { None } else { journal.commands.clone() };
         let record = Record {
             applied: (self.applied.term, self.applied.index),
             system: self.state.system,
@@ -252,8 +254,11 @@ impl ReplicaMachine {
         let records = database.recover()?;
         for record in &records {
             let Record { applied: (term, index), system, sessions, commands } = codec::decode(record)?;
-            (self.applied, self.state.system) = (EntryId { term, index }, system);
-            sessions.into_iter().for_each(|sessions| self.sessions.restore(sessions));
+            self.applied = EntryId { term, index };
+            self.state.system = system;
+            if let Some(sessions) = sessions {
+                self.sessions.restore(sessions);
+            }
             for (index, head, reply) in commands {
                 let (command, timestamp) = SessionCommand::decode_with_timestamp(&head)?;
                 self.sessions.advance_time(timestamp);
@@ -361,8 +366,12 @@ impl StateMachine for ReplicaMachine {
             self.state.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
         }
         self.sessions.restore(sessions);
-        (self.state.system, self.applied) = (system, last);
-        self.journal.iter_mut().for_each(|journal| (journal.commands, journal.is_uncommitted) = (None, true));
+        self.state.system = system;
+        self.applied = last;
+        if let Some(journal) = &mut self.journal {
+            journal.commands = None;
+            journal.is_uncommitted = true;
+        }
         self.state.on_loaded();
         self.state.guard.on_restored(last.index);
         self.watchers.notify();

@@ -134,7 +134,9 @@ impl MetadataCache {
             announced: Mutex::default(),
             peers,
         };
-        info.addresses.iter().for_each(|(node, address)| cache.set_address(*node, address));
+        for (node, address) in &info.addresses {
+            cache.set_address(*node, address);
+        }
         cache
     }
 
@@ -201,7 +203,9 @@ impl MetadataCache {
             (!matches!(command, MetadataCommand::Groups(_))).then(|| self.snapshot().members.clone());
         let (reply, changed) = Arc::make_mut(&mut self.metadata.lock()).apply(command);
         self.changed.lock().extend(changed);
-        before.iter().for_each(|before| self.update_peers(before));
+        if let Some(before) = &before {
+            self.update_peers(before);
+        }
         reply
     }
 
@@ -231,11 +235,15 @@ impl MetadataCache {
         }
         for node in members.removed().filter(|node| !before.was_removed(*node) && *node != self.server) {
             self.book.lock().remove(&node);
-            self.peers.iter().for_each(|peers| peers.refuse_peer(node));
+            if let Some(peers) = &self.peers {
+                peers.refuse_peer(node);
+            }
         }
-        self.peers
-            .iter()
-            .for_each(|peers| predecessors.iter().for_each(|cluster| peers.add_predecessor(*cluster)));
+        if let Some(peers) = &self.peers {
+            for cluster in predecessors.iter() {
+                peers.add_predecessor(*cluster);
+            }
+        }
     }
 
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
@@ -260,7 +268,9 @@ impl MetadataCache {
             book.entry(node).or_default();
             return;
         }
-        book.values_mut().filter(|other| *other == address).for_each(String::clear);
+        for other in book.values_mut().filter(|other| *other == address) {
+            other.clear();
+        }
         book.insert(node, address.to_owned());
         drop(book);
         self.set_peer(node, address);
@@ -269,7 +279,9 @@ impl MetadataCache {
     /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may have no address
     /// in the table yet, but may have announced one to the transport, which must stay.
     fn set_peer(&self, node: ServerId, address: &str) {
-        if let Some(peers) = self.peers.as_ref().filter(|_| !address.is_empty()) {
+        if let Some(peers) = &self.peers
+            && !address.is_empty()
+        {
             peers.set_peer(node, address);
         }
     }

@@ -90,10 +90,12 @@ impl Replica {
         let node = self.node.clone();
         let query = ReplicaQuery(Box::new(move |state, watchers| {
             // Register on the thread of the state machine, so that no change can happen in between.
-            watcher.into_iter().for_each(|watcher| watchers.add(watcher));
-            match state.borrow_view().filter(|_| !options.in_background) {
-                Some(state) => job.run(state),
-                None => job.spawn(state, &threads, node),
+            if let Some(watcher) = watcher {
+                watchers.add(watcher);
+            }
+            match state.borrow_view() {
+                Some(state) if !options.in_background => job.run(state),
+                _ => job.spawn(state, &threads, node),
             }
         }));
         match self.node.query_at(query, options.consistency).await {

@@ -275,7 +275,9 @@ impl<T> Lanes<T> {
         let id = self.backlogged.pop_front()?;
         let lane = self.lanes.get_mut(&id)?;
         let Waiting { request, count, bytes, .. } = lane.queue.pop_front()?;
-        self.backlogged.extend((!lane.queue.is_empty()).then_some(id));
+        if !lane.queue.is_empty() {
+            self.backlogged.push_back(id);
+        }
         let permit = Permit {
             is_first: lane.in_flight.held() == 0,
             _place: lane.in_flight.charge(count),

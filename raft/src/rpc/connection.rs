@@ -153,8 +153,10 @@ impl Connection {
             _ => return None,
         };
         let account = &self.requests.account;
+        if !account.uses_total() || self.download_timeout.is_some() {
+            return None;
+        }
         Some((account.held().saturating_sub(done), is_moving))
-            .filter(|_| account.uses_total() && self.download_timeout.is_none())
     }
 
     /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
@@ -205,7 +207,8 @@ impl Connection {
         if mem::take(&mut self.is_pong_due) {
             self.writing.push(&frame::encode(Kind::Pong, &[]))?;
         }
-        let (begin, mut has_read) = (Instant::now(), false);
+        let begin = Instant::now();
+        let mut has_read = false;
         for step in 0..STEPS_PER_TURN {
             if !self.send()? {
                 return Ok(Next::Wait);
@@ -220,11 +223,13 @@ impl Connection {
             let mut has_progressed = self.take_requests(shared)?;
             if self.may_read() && !self.has_ended && self.read(buffer)? {
                 self.take_requests(shared)?;
-                (has_progressed, has_read) = (true, true);
+                has_progressed = true;
+                has_read = true;
             }
             has_progressed |= self.requests.poll();
             if let Some((rest, charge)) = self.requests.take_output() {
-                (self.waited_ticks, self.last_used) = (0, Instant::now());
+                self.waited_ticks = 0;
+                self.last_used = Instant::now();
                 self.responses =
                     Some(Responses { size: rest.len(), rest, since: self.last_used, _charge: charge });
             } else if !has_progressed {
@@ -261,7 +266,7 @@ impl Connection {
                 self.admitted = Some((charge, since.unwrap_or_else(Instant::now)));
                 break;
             };
-            let request = protocol::decode(body).filter(|_| kind == Kind::Request);
+            let request = if kind == Kind::Request { protocol::decode(body) } else { None };
             let (id, request) = request.ok_or(FrameError::Misplaced(kind))?;
             let step = request
                 .map_or(NextStep::Ready(Response::NotUnderstood), |request| self.serve(request, shared));
@@ -323,13 +328,14 @@ impl Connection {
 
     /// Sends as much of the next piece as possible without blocking. Returns whether all of it was sent.
     fn send(&mut self) -> io::Result<bool> {
-        if let Some(Responses { rest, .. }) =
-            self.responses.as_mut().filter(|_| self.writing.unsent_bytes() == 0)
+        if self.writing.unsent_bytes() == 0
+            && let Some(Responses { rest, .. }) = &mut self.responses
         {
             self.writing.push(&rest.split_to(rest.len().min(PIECE_BYTES)))?;
         }
-        let (unsent, is_sent) = (self.writing.unsent_bytes(), self.writing.try_flush()?);
-        let stalled_since = self.stalled_since.filter(|_| self.writing.unsent_bytes() == unsent);
+        let unsent = self.writing.unsent_bytes();
+        let is_sent = self.writing.try_flush()?;
+        let stalled_since = if self.writing.unsent_bytes() == unsent { self.stalled_since } else { None };
         self.stalled_since = (!is_sent).then(|| stalled_since.unwrap_or_else(Instant::now));
         self.responses.take_if(|responses| is_sent && responses.rest.is_empty());
         Ok(is_sent)

@@ -48,7 +48,8 @@ impl Downloads {
         max_bytes: usize,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     ) -> NextStep {
-        let (running, (wants, wanted)) = (Arc::clone(&self.0), bounded(1));
+        let running = Arc::clone(&self.0);
+        let (wants, wanted) = bounded(1);
         if Arc::strong_count(&running) > DOWNLOADS_MAX + 1 {
             return NextStep::Ready(Response::refused(RefusalReason::Busy));
         }

@@ -75,9 +75,11 @@ pub(super) fn serve(
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
             // A server that is stopping forwards nothing, so that its clients go to another one.
-            match forwarder.filter(|_| exists(group) && !replicas.is_stopping()) {
-                Some(forwarder) => forward(Arc::clone(forwarder), group, request, max_bytes),
-                None => NextStep::Ready(replicas.metadata.no_replica(group).into()),
+            match forwarder {
+                Some(forwarder) if exists(group) && !replicas.is_stopping() => {
+                    forward(Arc::clone(forwarder), group, request, max_bytes)
+                }
+                _ => NextStep::Ready(replicas.metadata.no_replica(group).into()),
             }
         }
 
@@ -147,7 +149,8 @@ impl PendingRead {
         let Self { replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
         // If the connection is closed meanwhile, the reads do not run.
-        let (own, max_bytes) = (Arc::downgrade(&permit), max_bytes.saturating_sub(HEAD_BYTES));
+        let own = Arc::downgrade(&permit);
+        let max_bytes = max_bytes.saturating_sub(HEAD_BYTES);
         let reads: Vec<_> =
             self.reads.iter().map(|read| replica.evaluator(read.clone(), max_bytes)).collect();
         let begun = Instant::now();
@@ -198,17 +201,20 @@ fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) 
     let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
     let begun = Instant::now();
     // When the timeout begins, and the last entry that the replica had applied then.
-    let (mut since, mut applied_before) = (begun, LogIndex::ZERO);
+    let mut since = begun;
+    let mut applied_before = LogIndex::ZERO;
     // The commit index soon after the read has arrived. The read waits for these entries.
     let mut backlog = None;
     let mut is_late = move || {
         if needs_leader && begun.elapsed() >= NO_LEADER_TIMEOUT {
-            let (core, applied) = (replica.node.status().core, replica.node.last_applied());
+            let core = replica.node.status().core;
+            let applied = replica.node.last_applied();
             let Some(leader) = core.leader else { return true };
             // Expensive commands are as slow on every other server. If the leader gave up too, no read would ever be answered.
             let backlog = *backlog.get_or_insert(core.hard_state.commit);
             if leader == core.id && applied_before < applied.min(backlog) {
-                (since, applied_before) = (Instant::now(), applied);
+                since = Instant::now();
+                applied_before = applied;
             }
         }
         since.elapsed() >= READ_START_TIMEOUT
@@ -223,7 +229,9 @@ fn evaluate(
     permit: &Permit,
     max: usize,
 ) -> Vec<ReadResult> {
-    let (begin, mut results, mut bytes) = (Instant::now(), Vec::with_capacity(reads.len()), 0);
+    let begin = Instant::now();
+    let mut results = Vec::with_capacity(reads.len());
+    let mut bytes = 0;
     for read in reads {
         let result = match catch_unwind(AssertUnwindSafe(|| read(state))) {
             Ok(result) if result.size() > max => {
@@ -269,7 +277,8 @@ fn charged<T: 'static>(
     permit: &Arc<Permit>,
     max_bytes: usize,
 ) -> Ticket<Response> {
-    let ((mut completion, charged), permit) = (Completion::ticket(), Arc::clone(permit));
+    let (mut completion, charged) = Completion::ticket();
+    let permit = Arc::clone(permit);
     completion.mark_in_doubt();
     ticket.on_done(move |outcome| {
         let outcome =

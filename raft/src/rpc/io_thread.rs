@@ -86,7 +86,8 @@ impl IoThread {
         let wakeups = Arc::new(Wakeups::new(waker));
         let queue =
             Arc::new(Queue { accepted: Mutex::new(Some(Vec::new())), flush: Mutex::default(), wakeups });
-        let (connections, members) = (BTreeMap::new(), shared.service.members());
+        let connections = BTreeMap::new();
+        let members = shared.service.members();
         Ok(Self { poll, queue, connections, next_number: 0, shared, members, max_connections })
     }
 
@@ -96,9 +97,13 @@ impl IoThread {
 
     /// Serves clients until the queue is closed.
     pub(super) fn run(mut self) {
-        let (mut events, mut woken) = (Vec::new(), Vec::new());
-        let (mut buffer, mut ready, mut yielded) = (vec![0; READ_BYTES], Vec::new(), Vec::new());
-        let (mut last_tick, mut flush) = (Instant::now(), None);
+        let mut events = Vec::new();
+        let mut woken = Vec::new();
+        let mut buffer = vec![0; READ_BYTES];
+        let mut ready = Vec::new();
+        let mut yielded = Vec::new();
+        let mut last_tick = Instant::now();
+        let mut flush = None;
         loop {
             if let Err(error) = self.poll.poll(&mut events, self.poll_timeout(&yielded, last_tick))
                 && error.kind() != io::ErrorKind::Interrupted
@@ -237,7 +242,7 @@ impl IoThread {
                 *number,
             ))
         };
-        let first = self.connections.iter().filter(|_| role > Role::Client).filter_map(rank).max();
+        let first = if role > Role::Client { self.connections.iter().filter_map(rank).max() } else { None };
         first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
     }
 
@@ -283,7 +288,8 @@ impl IoThread {
             );
         }
         let have_changed = mem::replace(&mut self.members, self.shared.service.members()) != self.members;
-        let (logger, members) = (&self.shared.conditions.logger(), &self.members);
+        let logger = &self.shared.conditions.logger();
+        let members = &self.members;
         self.connections.retain(|number, connection| {
             let has_news = have_changed && connection.notify_members(members);
             if connection.tick() || has_news {

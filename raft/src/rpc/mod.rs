@@ -116,6 +116,8 @@ impl ClientAcceptor for RpcServer {
 
 impl Drop for RpcServer {
     fn drop(&mut self) {
-        self.queues.iter().for_each(|queue| queue.close());
+        for queue in &self.queues {
+            queue.close();
+        }
     }
 }

@@ -147,7 +147,8 @@ impl RpcService {
         &self,
         serve: impl FnOnce() -> Result<Response, StorageError> + Send + 'static,
     ) -> NextStep {
-        let (thread, (completion, ticket)) = (Arc::clone(&self.disk_thread), Completion::ticket());
+        let thread = Arc::clone(&self.disk_thread);
+        let (completion, ticket) = Completion::ticket();
         let respond = move || {
             let response = serve().unwrap_or_else(|error| Response::Failed(error.to_string()));
             completion.complete(Outcome::Applied(response));

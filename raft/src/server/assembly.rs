@@ -255,7 +255,9 @@ impl StartingServer {
         self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
         let transport =
             self.settings.listen.as_ref().map(|listen| self.listen(listen, conditions)).transpose()?;
-        if let Some(transport) = transport.as_ref().filter(|_| self.address.ends_with(":0")) {
+        if let Some(transport) = &transport
+            && self.address.ends_with(":0")
+        {
             self.address = transport.local_address().to_string();
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);

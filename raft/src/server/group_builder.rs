@@ -169,7 +169,9 @@ impl GroupBuilder {
                 .map(|server| self.metadata.server_named(server))
                 .collect::<Result<Vec<_>, _>>()?;
             let create = |name: &&String| {
-                let (name, servers, clock_ms) = ((*name).clone(), servers.clone(), env::unix_millis());
+                let name = (*name).clone();
+                let servers = servers.clone();
+                let clock_ms = env::unix_millis();
                 MetadataCommand::Groups(GroupChange::Create {
                     name,
                     servers,

@@ -203,7 +203,8 @@ impl<R: State> Server<R> {
     pub fn run_until_signal(&self) -> Result<(), ServerError> {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
-        let (cancel, mut changes) = (signals.canceller(), self.metadata.replica.node.status_changes());
+        let cancel = signals.canceller();
+        let mut changes = self.metadata.replica.node.status_changes();
         let watch = move || {
             changes.find(|status| status.stopped.is_some());
             cancel();

@@ -48,7 +48,8 @@ impl StartingServer {
         if groups.is_empty() {
             return Ok(());
         }
-        let (since, mut pauses) = (Instant::now(), Backoff::new(PAUSE.0, PAUSE.1, env::random_u64()));
+        let since = Instant::now();
+        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
             let peers = RemotePeers::new(pool, &replicas.metadata, &addresses);

@@ -38,7 +38,9 @@ impl Signals {
         }
         let signals = iterator::Signals::new([SIGTERM, SIGINT])?;
         *count += 1;
-        is_uncaught.iter().for_each(|flag| flag.store(false, Ordering::SeqCst));
+        if let Some(flag) = is_uncaught {
+            flag.store(false, Ordering::SeqCst);
+        }
         Ok(Self(Some(signals)))
     }
 
@@ -50,7 +52,11 @@ impl Signals {
     /// Returns a function with which another thread cancels [`wait`](Self::wait).
     pub(crate) fn canceller(&self) -> impl FnOnce() + Send + use<> {
         let handle = self.0.as_ref().map(iterator::Signals::handle);
-        move || handle.iter().for_each(iterator::Handle::close)
+        move || {
+            if let Some(handle) = handle {
+                handle.close();
+            }
+        }
     }
 }
 
@@ -59,7 +65,9 @@ impl Drop for Signals {
         if self.0.is_some() {
             let (count, is_uncaught) = &mut *CATCHERS.lock();
             *count -= 1;
-            is_uncaught.iter().for_each(|flag| flag.store(*count == 0, Ordering::SeqCst));
+            if let Some(flag) = is_uncaught {
+                flag.store(*count == 0, Ordering::SeqCst);
+            }
         }
     }
 }

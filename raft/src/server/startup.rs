@@ -51,7 +51,8 @@ impl Settings {
             Stage::Removed => Err(ServerError::Removed),
             Stage::New | Stage::Prepared(_) => {
                 let info = self.create_or_join(directory, address)?;
-                let (node, servers) = (info.node, info.addresses.len());
+                let node = info.node;
+                let servers = info.addresses.len();
                 if info.initial_members.node_of(directory.identity().dir_id).is_some() {
                     info!(self.logger, # "membership", "created a cluster; this server is {node} of {servers}");
                 } else {
@@ -148,11 +149,15 @@ impl Settings {
             }
             *listen = chosen;
         }
-        let (takes_over, is_learner) = (self.takes_over, self.is_learner);
+        let takes_over = self.takes_over;
+        let is_learner = self.is_learner;
         let own =
             NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().dir_id) };
         let pool = ConnectionPool::new(self.config.tcp.clone(), ClusterPin::of_server(None), Vec::new);
-        let (timeout, logger, known, port) = (self.timeout, &self.logger, self.known_version, port.as_ref());
+        let timeout = self.timeout;
+        let logger = &self.logger;
+        let known = self.known_version;
+        let port = port.as_ref();
         let mut join = Join { pool, timeout, logger, directory, own, known, service, port, last_error: None };
         match &self.mode {
             BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone()]), Duration::ZERO),

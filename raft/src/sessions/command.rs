@@ -174,7 +174,10 @@ impl SessionCommand {
             return Err(FormatError::UnknownFormat(kind));
         }
         let decoded = Self::decode_fields(kind, &mut rest);
-        decoded.filter(|_| rest.is_empty()).ok_or(FormatError::Damaged)
+        if !rest.is_empty() {
+            return Err(FormatError::Damaged);
+        }
+        decoded.ok_or(FormatError::Damaged)
     }
 
     /// Takes the timestamp and the fields from the beginning of untrusted bytes.
@@ -187,12 +190,14 @@ impl SessionCommand {
         let command = match kind {
             PLAIN => Self::Plain(mem::take(rest)),
             OPEN => {
-                let (nonce, timeout, window) =
-                    (number(rest)?, Duration::from_millis(number(rest)?), number(rest)?);
+                let nonce = number(rest)?;
+                let timeout = Duration::from_millis(number(rest)?);
+                let window = number(rest)?;
                 Self::Open { nonce, options: SessionOptions { timeout, window } }
             }
             APPLY => {
-                let (session, sequence) = (session(rest)?, number(rest)?);
+                let session = session(rest)?;
+                let sequence = number(rest)?;
                 let first_outstanding = sequence.checked_sub(number(rest)?)?;
                 Self::Apply { session, sequence, first_outstanding, command: mem::take(rest) }
             }
@@ -208,7 +213,9 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(HEAD_BYTES + command.len());
     out.put_u8(kind);
     out.put_bytes(0, TIMESTAMP_BYTES);
-    numbers.iter().for_each(|number| encode_varint(*number, &mut out));
+    for number in numbers.iter() {
+        encode_varint(*number, &mut out);
+    }
     out.put_slice(command);
     out.into()
 }

@@ -139,7 +139,9 @@ impl SessionTable {
         let last_uses = sessions.iter().map(|(id, state)| (state.used, *id)).collect();
         let mut sizes = ResponseSizes::default();
         for (id, state) in &sessions {
-            state.responses.iter().for_each(|(sequence, response)| sizes.add(*id, *sequence, response));
+            for (sequence, response) in &state.responses {
+                sizes.add(*id, *sequence, response);
+            }
         }
         let limits = Limits { sessions: SESSIONS_MAX, response_bytes: RESPONSE_BYTES_MAX };
         Self { time, sessions, ends, last_uses, sizes, limits, evictions: 0 }
@@ -268,7 +270,9 @@ impl SessionTable {
         assert!(was_to_end, "{id:?} has no end");
         let was_used = self.last_uses.remove(&(state.used, id));
         assert!(was_used, "{id:?} has no last use");
-        state.responses.iter().for_each(|(sequence, response)| self.sizes.remove(id, *sequence, response));
+        for (sequence, response) in &state.responses {
+            self.sizes.remove(id, *sequence, response);
+        }
         self.sessions.remove_mut(&id);
     }
 
@@ -297,7 +301,9 @@ impl SessionTable {
     fn store(&mut self, id: SessionId, sequence: u64, response: Option<Reply>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
         let old = state.responses.remove(&sequence);
-        old.iter().for_each(|old| self.sizes.remove(id, sequence, old));
+        if let Some(old) = &old {
+            self.sizes.remove(id, sequence, old);
+        }
         self.sizes.add(id, sequence, &response);
         state.responses.insert(sequence, response);
         old.is_none()

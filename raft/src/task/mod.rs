@@ -22,7 +22,8 @@ pub(crate) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>)
 
 /// Waits for `future`, at most until `end` is ready.
 pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<Output = T>) -> Option<T> {
-    let (mut future, mut end) = (pin!(future), pin!(end));
+    let mut future = pin!(future);
+    let mut end = pin!(end);
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
         Poll::Pending => end.as_mut().poll(context).map(|()| None),
@@ -64,7 +65,8 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 /// Like [`block_on`], but returns `None` after `limit`.
 pub(crate) fn block_on_timeout<F: Future>(future: F, limit: Duration) -> Option<F::Output> {
     let own = thread::current();
-    let (waker, begin) = (waker_of(move || own.unpark()), Instant::now());
+    let waker = waker_of(move || own.unpark());
+    let begin = Instant::now();
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {

@@ -114,7 +114,9 @@ impl Timer {
             // the pause has ended or a thread can be created.
             let task = state.tasks.remove(&end);
             drop(state);
-            task.into_iter().for_each(Waker::wake);
+            if let Some(task) = task {
+                task.wake();
+            }
         }
     }
 

@@ -346,7 +346,8 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
         create: impl FnOnce(&OnDisk<D>, &StateDir) -> Result<D, DatabaseError>,
     ) -> Result<(), DatabaseError> {
         // Drop the state first, so that it closes its files.
-        (self.state, self.is_unfinished) = (None, true);
+        self.state = None;
+        self.is_unfinished = true;
         self.dir.empty()?;
         let state = self.state.insert(create(&self.open, &self.dir)?);
         self.journal = Journal::replacing(state)?;
@@ -410,7 +411,9 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
-        self.state.iter_mut().for_each(|state| state.set_epoch(epoch));
+        if let Some(state) = &mut self.state {
+            state.set_epoch(epoch);
+        }
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
@@ -434,10 +437,13 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         if !is_backup || !D::VERIFY_BACKUPS {
             return write;
         }
-        let (open, dir) = (self.open.clone(), self.dir.clone());
+        let open = self.open.clone();
+        let dir = self.dir.clone();
         Box::new(move |output| {
             let directory = dir.temporary_directory()?;
-            let (open, files, path) = (open.clone(), Arc::clone(&directory.files), directory.path.clone());
+            let open = open.clone();
+            let files = Arc::clone(&directory.files);
+            let path = directory.path.clone();
             let restore = move |input: &mut dyn Read| {
                 open.restore(read_format(input)?, &*files, &path, input).map(drop)
             };

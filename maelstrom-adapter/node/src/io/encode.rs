@@ -63,7 +63,9 @@ pub(crate) fn append_body<T: Serialize + ?Sized>(
         let _ = serde_json::to_writer(&mut *out, &fields);
     }
     let mut added = Vec::new();
-    if let Some(kind) = reserved.kind.filter(|_| given.r#type.is_none()) {
+    if let Some(kind) = reserved.kind
+        && given.r#type.is_none()
+    {
         added.extend_from_slice(b"\"type\":");
         append_string(&mut added, kind);
         added.push(b',');

@@ -61,7 +61,8 @@ impl<R: Read> LineReader<R> {
     /// Calls `on_line` for the complete lines. There is no line end before `searched`. Returns where the incomplete
     /// line begins.
     fn split(&mut self, searched: usize, mut on_line: impl FnMut(&[u8])) -> usize {
-        let (mut start, mut from) = (0, searched);
+        let mut start = 0;
+        let mut from = searched;
         while let Some(offset) = position_of_newline(&self.buffer[from..self.filled]) {
             let end = from + offset;
             if !std::mem::take(&mut self.is_skipping) {

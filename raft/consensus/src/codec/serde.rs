@@ -66,7 +66,9 @@ impl<'de> Deserialize<'de> for Proposal {
 /// An entry is serialized as a pair of its id and a [`Proposal`], which does not depend on its layout in memory.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
-        let (kind, context, data) = (self.kind(), self.context().clone(), self.data().clone());
+        let kind = self.kind();
+        let context = self.context().clone();
+        let data = self.data().clone();
         (self.id, Proposal { kind, context, data }).serialize(output)
     }
 }

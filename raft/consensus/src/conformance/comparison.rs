@@ -52,7 +52,8 @@ pub(super) fn same_snapshot(what: &str, found: Option<&Snapshot>, expected: &Sna
     let Some(found) = found else { return Err(Difference(format!("{what} is not there"))) };
     same(&format!("the last entry of {what}"), &found.last, &expected.last)?;
     same(&format!("the membership of {what}"), &found.membership, &expected.membership)?;
-    let (bytes, written) = (found.data.to_bytes()?, expected.data.to_bytes()?);
+    let bytes = found.data.to_bytes()?;
+    let written = expected.data.to_bytes()?;
     same(&format!("the size of {what}"), &found.data.size(), &(written.len() as u64))?;
     holds(bytes == written, || format!("the contents of {what} are not what was written"))
 }
@@ -112,7 +113,8 @@ pub(super) fn log_from(storage: &impl Storage, first: u64) -> Finding<String> {
 /// Returns the ids of all entries in the log, for example `1@1 2@1`. Reads them one by one, and checks that ids and
 /// terms agree.
 pub(super) fn log(storage: &impl Storage) -> Finding<String> {
-    let (first, last) = (storage.first_index()?, storage.last_index()?);
+    let first = storage.first_index()?;
+    let last = storage.last_index()?;
     same("the index before the first, or the last", &(last.next() >= first), &true)?;
     for index in (first.0..=last.0).map(LogIndex) {
         let entries = storage.entries(index, index, usize::MAX)?;

@@ -60,7 +60,9 @@ impl Log {
             }
             return Ok(());
         }
-        let (before, applicable, mut bytes) = (self.applying, self.applicable(), 0_usize);
+        let before = self.applying;
+        let applicable = self.applicable();
+        let mut bytes = 0_usize;
         while self.applying < applicable {
             let first = self.applying.next();
             let bytes_left = max_bytes.saturating_sub(bytes);
@@ -123,7 +125,8 @@ impl Log {
         let next = self.applying.next()..=self.applicable();
         let snapshot =
             self.storage.snapshot()?.filter(|stored| next.contains(&stored.last.index)).ok_or(error)?;
-        (self.restoring, self.restore) = (Some(snapshot.last.index), Some(Box::new(snapshot.clone())));
+        self.restoring = Some(snapshot.last.index);
+        self.restore = Some(Box::new(snapshot.clone()));
         Ok(snapshot)
     }
 
@@ -174,7 +177,8 @@ impl Log {
 
     /// Checks that the batches are those that were handed out and are not applied yet.
     pub(super) fn check_batches(&self) {
-        let (applied, applying) = (self.applied, self.applying);
+        let applied = self.applied;
+        let applying = self.applying;
         let bytes: usize = self.batches.iter().map(|(_, bytes)| bytes).sum();
         assert!(
             bytes == self.applying_bytes,

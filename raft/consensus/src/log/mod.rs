@@ -79,8 +79,11 @@ impl Log {
         config: &Config,
         initial: &RaftState,
     ) -> Result<Self, NewError> {
-        let (first, last) = (storage.first_index()?, storage.last_index()?);
-        let (commit, snapshot, applied) = (initial.hard_state.commit, initial.snapshot_index, config.applied);
+        let first = storage.first_index()?;
+        let last = storage.last_index()?;
+        let commit = initial.hard_state.commit;
+        let snapshot = initial.snapshot_index;
+        let applied = config.applied;
         if commit > last {
             return Err(NewError::CommitBeyondLog { commit, last });
         }
@@ -418,8 +421,12 @@ impl Log {
 
     /// Checks how the positions are related: see the picture at the beginning of this file.
     pub(super) fn check(&self) {
-        let (last, base, durable) = (self.last_index(), self.memory.base(), self.durable());
-        let (committed, applying, applied) = (self.committed, self.applying, self.applied);
+        let last = self.last_index();
+        let base = self.memory.base();
+        let durable = self.durable();
+        let committed = self.committed;
+        let applying = self.applying;
+        let applied = self.applied;
         // Only committed entries are applied (Figure 2).
         assert!(
             applied <= applying,

@@ -73,7 +73,9 @@ impl Inflight {
     /// Checks that the appends are those between `matched`, the last entry that the follower has acknowledged, and
     /// `next`, the next one to send.
     pub(super) fn check(&self, matched: LogIndex, next: LogIndex) {
-        let (len, max, bytes) = (self.len(), self.max_appends, self.bytes);
+        let len = self.len();
+        let max = self.max_appends;
+        let bytes = self.bytes;
         assert!(len <= max, "{len} appends are not answered, and at most {max} may be");
         match (self.appends.front(), self.appends.back()) {
             (Some((oldest, _)), Some((newest, _))) => {

@@ -314,7 +314,8 @@ impl Progress {
 
     /// Records that a snapshot was sent.
     pub(crate) fn on_snapshot_sent(&mut self, snapshot: Arc<Snapshot>, now: Tick) {
-        let (last, matched) = (snapshot.last, self.matched);
+        let last = snapshot.last;
+        let matched = self.matched;
         debug_assert!(
             last.index >= matched,
             "the follower has {matched}, and is sent the snapshot of {last}"

@@ -14,7 +14,9 @@ pub(crate) struct ProgressTracker {
 impl ProgressTracker {
     pub(crate) fn new(followers: impl Iterator<Item = (NodeId, Progress)>) -> Self {
         let mut set = Self::default();
-        followers.for_each(|(node, progress)| set.insert(node, progress));
+        for (node, progress) in followers {
+            set.insert(node, progress);
+        }
         // The membership changes rarely, so give back the memory that is not needed. A program may have thousands of
         // idle leaders.
         set.followers.shrink_to_fit();

@@ -212,7 +212,9 @@ fn put_membership(data: &mut BytesMut, membership: &Membership) {
     let Membership { voters, learners, learners_next, auto_leave } = membership;
     for nodes in [voters.incoming.nodes(), voters.outgoing.nodes(), learners, learners_next] {
         data.put_u32(u32::try_from(nodes.len()).unwrap_or(u32::MAX));
-        nodes.iter().for_each(|node| data.put_u64(node.0));
+        for node in nodes.iter() {
+            data.put_u64(node.0);
+        }
     }
     data.put_u8(u8::from(*auto_leave));
 }
@@ -224,7 +226,8 @@ fn take_membership(data: &mut Bytes) -> Option<Membership> {
     };
     let mut majority = || nodes().map(MajorityConfig::new);
     let voters = JointConfig { incoming: majority()?, outgoing: majority()? };
-    let (learners, learners_next) = (nodes()?, nodes()?);
+    let learners = nodes()?;
+    let learners_next = nodes()?;
     let auto_leave = data.try_get_u8().ok()? == 1;
     Some(Membership { voters, learners, learners_next, auto_leave })
 }
@@ -322,7 +325,8 @@ impl Membership {
         self.learners.sort_unstable();
         self.learners_next.sort_unstable();
         self.voters.incoming = MajorityConfig::new(voters);
-        let (votes, learns) = (self.voters.incoming.contains(node), self.learners.contains(&node));
+        let votes = self.voters.incoming.contains(node);
+        let learns = self.learners.contains(&node);
         debug_assert!(!(votes && learns), "{node} is a voter and a learner after {step:?}");
     }
 }

@@ -22,7 +22,9 @@ impl Raft {
     #[inline(never)]
     fn count_copies(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (id, own, before) = (self.id, self.log.durable(), self.log.committed());
+        let id = self.id;
+        let own = self.log.durable();
+        let before = self.log.committed();
         // Usually the leader's own disk is the first that has a new entry. A single copy is no majority, unless there
         // is only one voter.
         let is_first = leader.progress.iter().all(|(_, progress)| progress.matched <= before);

@@ -35,7 +35,8 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return Err(ConfChangeError::NotLeader { leader: self.leader() });
         };
-        let (index, applied) = (self.change_barrier(leader), self.log.applied());
+        let index = self.change_barrier(leader);
+        let applied = self.log.applied();
         if index > applied {
             return Err(ConfChangeError::InFlight { index, applied });
         }
@@ -134,7 +135,8 @@ impl Raft {
 
     /// Creates the progress of new members, and removes that of former ones.
     fn adjust_progress(&mut self) {
-        let (id, next) = (self.id, self.log.last_index().next());
+        let id = self.id;
+        let next = self.log.last_index().next();
         let membership = &self.membership;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.progress.retain(|node| membership.contains(node));

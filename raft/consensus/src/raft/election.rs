@@ -139,7 +139,8 @@ impl Raft {
     }
 
     fn candidacy(&self) -> Candidacy {
-        let (last, committed) = (self.log.last_id(), self.last_committed());
+        let last = self.log.last_id();
+        let committed = self.last_committed();
         let index = committed.unwrap_or_default().index;
         debug_assert!(index <= last.index, "entry {index} is committed, and the log ends at {last}");
         Candidacy { last, priority: self.priority(), committed }
@@ -285,7 +286,10 @@ impl Raft {
         let index = self.log.committed();
         // This is only a hint, so it can be left out if storage cannot be read.
         let term = self.log.term(index).ok().flatten();
-        term.filter(|_| index > LogIndex::ZERO).map(|term| EntryId { term, index })
+        if index == LogIndex::ZERO {
+            return None;
+        }
+        term.map(|term| EntryId { term, index })
     }
 
     /// A candidate, or a voter that refuses, has told its last committed entry. If this node has the same entry, its
@@ -427,7 +431,9 @@ impl Raft {
         let progress = &leader.progress;
         let is_active = |node| node == id || progress.of(node).is_some_and(|p| p.recent_active);
         let has_quorum = self.membership.voters.is_quorum(is_active);
-        leader.progress.iter_mut().for_each(|(_, progress)| progress.recent_active = false);
+        for (_, progress) in &mut leader.progress {
+            progress.recent_active = false;
+        }
         if !has_quorum {
             slog::info!(self.logger, # "election", "no quorum was heard for an election timeout -> step down");
             self.become_follower(self.term, None);
@@ -437,7 +443,8 @@ impl Raft {
     /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers from
     /// electing another one. So it steps down.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
-        let (limit, oldest) = (self.config.write_stall_ticks(), self.log.tick_writes(self.now));
+        let limit = self.config.write_stall_ticks();
+        let oldest = self.log.tick_writes(self.now);
         if self.is_leader() && oldest.is_some_and(|since| self.now >= since + limit) {
             slog::warn!(
                 self.logger,

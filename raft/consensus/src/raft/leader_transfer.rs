@@ -29,7 +29,8 @@ impl Raft {
     /// Starts a transfer to `to`, and cancels another one that is in progress. If the leader names itself, the transfer
     /// is only cancelled. A follower can ask its leader for a transfer to itself.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) -> Result<(), TransferError> {
-        let (id, last) = (self.id, self.log.last_index());
+        let id = self.id;
+        let last = self.log.last_index();
         let known_leader = self.leader();
         let Role::Leader(leader) = &mut self.role else {
             return match known_leader {

@@ -76,7 +76,8 @@ impl Raft {
     /// On a leader, asks a follower whether it still has the last entry that it has acknowledged.
     pub(crate) fn verify_match(&mut self, follower: NodeId) -> Result<(), StepError> {
         let Some(progress) = self.heard_from(follower) else { return Ok(()) };
-        let (index, losses) = (progress.matched, progress.losses);
+        let index = progress.matched;
+        let losses = progress.losses;
         // If the entry is compacted, the follower gets a snapshot, which replaces whatever it may have lost.
         if let Some(term) = self.log.term(index)? {
             debug!(

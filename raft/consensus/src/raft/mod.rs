@@ -103,8 +103,8 @@ impl Raft {
     ) -> Result<Self, NewError> {
         config.validate()?;
         let log = Log::new(storage, &config, &initial)?;
-        let (HardState { term, vote, has_lost_entries, .. }, last_term) =
-            (initial.hard_state, log.last_id().term);
+        let HardState { term, vote, has_lost_entries, .. } = initial.hard_state;
+        let last_term = log.last_id().term;
         if term < last_term {
             return Err(NewError::TermBehindLog { term, last_term });
         }

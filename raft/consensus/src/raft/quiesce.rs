@@ -33,8 +33,8 @@ impl Raft {
             Role::Leader(leader) => self.is_fully_replicated(leader, last, is_silent),
         };
         let can_quiesce = is_log_done && !waits && role_is_done;
-        let (committed, uncommitted) =
-            (self.log.committed(), self.role.as_leader().map_or(0, |l| l.uncommitted_bytes));
+        let committed = self.log.committed();
+        let uncommitted = self.role.as_leader().map_or(0, |l| l.uncommitted_bytes);
         debug_assert!(
             !can_quiesce || committed == last,
             "a node quiesces, and {committed} of {last} entries are committed"

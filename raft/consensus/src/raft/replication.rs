@@ -36,7 +36,8 @@ impl Raft {
         }
         self.tick_transfer();
         self.step_down_if_disk_stalls();
-        let (heartbeat_ticks, snapshot_ticks) = (self.config.heartbeat_ticks, self.config.snapshot_ticks());
+        let heartbeat_ticks = self.config.heartbeat_ticks;
+        let snapshot_ticks = self.config.snapshot_ticks();
         let Some(leader) = self.role.as_leader_mut() else { return };
         for (_, progress) in leader.progress.iter_mut() {
             progress.tick_snapshot(now, snapshot_ticks);
@@ -47,7 +48,9 @@ impl Raft {
             // appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick, and would
             // restart that search each time.
             leader.heartbeat_sent = now;
-            leader.progress.iter_mut().for_each(|(_, progress)| progress.on_heartbeat_due());
+            for (_, progress) in &mut leader.progress {
+                progress.on_heartbeat_due();
+            }
             self.send_heartbeats();
             // The only voter gets no answer that would complete this round.
             self.finish_reads();
@@ -89,7 +92,8 @@ impl Raft {
 
     /// Whether [`replicate`](Self::replicate) has anything to send.
     pub(crate) fn has_unsent(&self) -> bool {
-        let (last, committed) = (self.log.last_index(), self.log.committed());
+        let last = self.log.last_index();
+        let committed = self.log.committed();
         self.role.as_leader().is_some_and(|leader| {
             let wants_message = |(_, progress): (NodeId, &Progress)| {
                 progress.empty_append == EmptyAppend::Due
@@ -110,8 +114,11 @@ impl Raft {
             self.send_heartbeats();
         }
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
-        let (last, committed) = (self.log.last_index(), self.log.committed());
-        let (from, term, now) = (self.id, self.term, self.now);
+        let last = self.log.last_index();
+        let committed = self.log.committed();
+        let from = self.id;
+        let term = self.term;
+        let now = self.now;
         let mut batch = None;
         for (to, progress) in leader.progress.iter_mut() {
             if progress.empty_append == EmptyAppend::Due
@@ -159,7 +166,8 @@ impl Raft {
             }
             // The later entries must not be dropped. The appends after them would be rejected, and on a slow link the
             // leader would send everything again and again.
-            (previous, entries) = (theirs, entries.slice(committed.next(), last.index));
+            previous = theirs;
+            entries = entries.slice(committed.next(), last.index);
         }
         if !self.log.contains(previous)? {
             if previous.index == committed {
@@ -365,7 +373,8 @@ impl Raft {
             "the logs are equal up to {hint} at most, and not to {candidate}"
         );
         let Some(progress) = self.heard_from(from) else { return Ok(()) };
-        let (rejection, next) = (progress.on_rejected(rejected, candidate.index), progress.next);
+        let rejection = progress.on_rejected(rejected, candidate.index);
+        let next = progress.next;
         match rejection {
             Rejection::Behind => {
                 debug!(self.logger, "{from} lacks entry {rejected} and hints {hint} -> probe from {next}");

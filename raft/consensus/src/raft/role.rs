@@ -138,7 +138,7 @@ impl Raft {
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "the term would go back from {} to {term}", self.term);
         // Each term has at most one leader (§5.2, Election Safety).
-        let known = self.leader().filter(|_| term == self.term && leader.is_some());
+        let known = if term == self.term && leader.is_some() { self.leader() } else { None };
         debug_assert!(
             known.is_none() || known == leader,
             "{known:?} leads term {term}, and so does {leader:?}"

@@ -111,8 +111,8 @@ impl Inner {
 
     /// Checks that the snapshot contains everything that is not in the log any more.
     fn check(&self) {
-        let (base, last) =
-            (self.log.base(), self.snapshot.as_ref().map(|snapshot| snapshot.last).unwrap_or_default());
+        let base = self.log.base();
+        let last = self.snapshot.as_ref().map(|snapshot| snapshot.last).unwrap_or_default();
         debug_assert!(
             base.index <= last.index,
             "the log begins after {base}, and the snapshot ends at {last}"

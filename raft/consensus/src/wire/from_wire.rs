@@ -13,7 +13,8 @@ use crate::{
 };
 
 pub(super) fn envelope(wire: proto::Message) -> Result<Envelope, WireError> {
-    let (from, to) = (validate::node(NodeId(wire.from))?, validate::node(NodeId(wire.to))?);
+    let from = validate::node(NodeId(wire.from))?;
+    let to = validate::node(NodeId(wire.to))?;
     Ok(Envelope { from, to, term: Term(wire.term), message: message(wire)? })
 }
 
@@ -23,7 +24,9 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
     let kind = Type::try_from(wire.msg_type).map_err(|_| unknown.clone())?;
     let id = EntryId::new(wire.log_term, wire.index);
     let committed = validate::committed(EntryId::new(wire.commit_term, wire.commit));
-    let (index, commit, granted) = (LogIndex(wire.index), LogIndex(wire.commit), !wire.reject);
+    let index = LogIndex(wire.index);
+    let commit = LogIndex(wire.commit);
+    let granted = !wire.reject;
     let losses = u32::try_from(wire.reject_hint).unwrap_or(u32::MAX);
     Ok(match kind {
         Type::Hup => return Err(unknown),

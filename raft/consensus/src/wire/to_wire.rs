@@ -185,7 +185,9 @@ fn carrying(token: &Bytes) -> proto::Entry {
 
 fn packed(sequences: &[u64]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 * sequences.len());
-    sequences.iter().for_each(|sequence| bytes.put_u64(*sequence));
+    for sequence in sequences.iter() {
+        bytes.put_u64(*sequence);
+    }
     bytes.freeze()
 }
 

@@ -164,7 +164,7 @@ impl Alert {
         } else {
             limit
         };
-        since.filter(|_| is_logged).map(|since| now.saturating_sub(since))
+        if is_logged { since.map(|since| now.saturating_sub(since)) } else { None }
     }
 
     /// Returns whether a new alert would behave like this one.
@@ -212,8 +212,12 @@ struct Scope {
 impl Conditions {
     /// Creates a registry.
     pub fn new(logger: Logger) -> Self {
-        let (counts, alerts, events) = Default::default();
-        let registry = Arc::new(Registry { created: Instant::now(), counts, alerts, events });
+        let registry = Arc::new(Registry {
+            created: Instant::now(),
+            counts: Default::default(),
+            alerts: Mutex::default(),
+            events: Mutex::default(),
+        });
         Self(Arc::new(Scope { registry, group: None, server: None, delay: None, logger }))
     }
 
@@ -267,7 +271,8 @@ impl Conditions {
 
     /// Does the work of [`event`]. Returns whether the caller must log the event.
     pub fn count_event(&self, name: &str) -> bool {
-        let (mut all, now) = (self.0.registry.events.lock(), self.0.registry.created.elapsed());
+        let mut all = self.0.registry.events.lock();
+        let now = self.0.registry.created.elapsed();
         let Events { count, series, limit } = all.entry((name.to_owned(), self.0.server)).or_default();
         *count += 1;
         *series = (if now < series.1 { series.0 } else { now }, now + FIRST_INTERVAL);
@@ -313,8 +318,10 @@ impl Conditions {
 
     /// Ends the conditions of a group, or else of all groups, that have `ended`. Returns whether any of them had been logged.
     fn end(&self, group: Option<&Option<Arc<str>>>, logs: bool, ended: impl Fn(&Key) -> bool) -> bool {
-        let (registry, mut resolved) = (&self.0.registry, Vec::new());
-        let (mut alerts, now) = (registry.alerts.lock(), registry.created.elapsed());
+        let registry = &self.0.registry;
+        let mut resolved = Vec::new();
+        let mut alerts = registry.alerts.lock();
+        let now = registry.created.elapsed();
         let from_group = alerts.range_mut((group.cloned().flatten(), Kind::ALL[0], None)..);
         for (key, (alert, logger)) in
             from_group.take_while(|(key, _)| group.is_none_or(|group| key.0 == *group))
@@ -333,9 +340,11 @@ impl Conditions {
             alerts.retain(|_, (alert, _)| !alert.is_obsolete(now));
         }
         drop(alerts);
-        for (kind, server, lasted, logger) in resolved.iter().filter(|_| logs) {
-            let text = kind.definition().resolved.replace("{}", &server.to_string());
-            info!(logger, # "resolved", "{text}, after {lasted:.0?}");
+        if logs {
+            for (kind, server, lasted, logger) in resolved.iter() {
+                let text = kind.definition().resolved.replace("{}", &server.to_string());
+                info!(logger, # "resolved", "{text}, after {lasted:.0?}");
+            }
         }
         !resolved.is_empty()
     }
@@ -355,11 +364,13 @@ impl Conditions {
 
     /// Returns the conditions that the status and the metrics show.
     fn shown(&self) -> Vec<Condition> {
-        let (alerts, now) = (self.0.registry.alerts.lock(), self.0.registry.created.elapsed());
+        let alerts = self.0.registry.alerts.lock();
+        let now = self.0.registry.created.elapsed();
         let condition = |((group, kind, server), (alert, _)): (&Key, &(Alert, Logger))| {
-            let (severity, lasted_ms) =
-                (kind.definition().severity, millis(now.saturating_sub(alert.since?)));
-            let (group, message) = (group.as_deref().map(str::to_owned), alert.message.clone());
+            let severity = kind.definition().severity;
+            let lasted_ms = millis(now.saturating_sub(alert.since?));
+            let group = group.as_deref().map(str::to_owned);
+            let message = alert.message.clone();
             let condition = Condition { kind: *kind, severity, group, server: *server, message, lasted_ms };
             (alert.is_firing || severity == Severity::Critical).then_some(condition)
         };

@@ -59,7 +59,8 @@ pub fn non_blocking(logger: Logger) -> Logger {
 
 /// Like [`non_blocking`], and adds each dropped line to `counter`.
 pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
-    let (least, counter) = (AtomicUsize::new(least_level(&logger)), Arc::clone(counter));
+    let least = AtomicUsize::new(least_level(&logger));
+    let counter = Arc::clone(counter);
     let queue = Queue {
         logger,
         least,
@@ -80,7 +81,9 @@ pub fn flush() {
     // A node may have been given a logger from `non_blocking`, so its lines pass through two queues.
     for _ in 0..2 {
         let active = ACTIVE.get().lock().clone();
-        active.iter().for_each(|queue| queue.flush());
+        for queue in active.iter() {
+            queue.flush();
+        }
     }
 }
 
@@ -157,7 +160,8 @@ impl Queue {
             Level::Info | Level::Debug | Level::Trace => QUEUED_BYTES_MAX / 2,
         };
         if state.lines.is_empty() || state.bytes + line.bytes() <= room {
-            (state.bytes, state.added) = (state.bytes + line.bytes(), state.added + 1);
+            state.bytes = state.bytes + line.bytes();
+            state.added = state.added + 1;
             state.lines.push_back(line);
             self.has_line.notify_one();
         } else {
@@ -168,7 +172,9 @@ impl Queue {
             let own = Arc::clone(self);
             // If there is no thread, the next line tries again.
             state.has_thread = thread::spawn("quorate-log", move || own.run()).is_ok();
-            ACTIVE.get().lock().extend(state.has_thread.then(|| Arc::clone(self)));
+            if state.has_thread {
+                ACTIVE.get().lock().push(Arc::clone(self));
+            }
         }
     }
 
@@ -196,7 +202,8 @@ impl Queue {
             self.changed.notify_all();
             self.has_line.wait_while_for(&mut state, |state| state.lines.is_empty(), IDLE);
         }
-        (state.has_thread, state.lines) = (false, VecDeque::new());
+        state.has_thread = false;
+        state.lines = VecDeque::new();
         ACTIVE.get().lock().retain(|queue| !Arc::ptr_eq(queue, self));
     }
 
@@ -215,7 +222,8 @@ impl Queue {
     }
 
     fn flush(&self) {
-        let (begin, mut state) = (Instant::now(), self.state.lock());
+        let begin = Instant::now();
+        let mut state = self.state.lock();
         let added = state.added;
         while state.written < added && !state.is_stalled {
             let written = state.written;

@@ -20,7 +20,8 @@ impl Drain for Tracing {
         // Compute the fields only if a subscriber wants the event. `tracing` asks it before it reads the fields.
         let fields = LazyCell::new(|| {
             let mut pairs = Pairs::of(record, of_logger);
-            let (node, peer) = (pairs.take("node"), pairs.take("peer"));
+            let node = pairs.take("node");
+            let peer = pairs.take("peer");
             Fields { node, peer, details: Some(pairs.to_string()).filter(|details| !details.is_empty()) }
         });
         // Each level needs its own macro call, because `tracing` stores the level in a constant.

@@ -81,7 +81,8 @@ impl EntryCodec {
 
     /// Appends an entry, whose payload must be smaller than 4 GiB.
     pub(crate) fn put(self, entry: &Entry, buffer: &mut Vec<u8>) {
-        let (start, context) = (buffer.len(), entry.context().as_bytes());
+        let start = buffer.len();
+        let context = entry.context().as_bytes();
         buffer.extend_from_slice(&[0; 4]);
         buffer.extend_from_slice(&u32::try_from(context.len()).unwrap_or(u32::MAX).to_le_bytes());
         buffer.push(match entry.kind() {

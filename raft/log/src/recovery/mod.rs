@@ -136,7 +136,9 @@ impl Replay {
         }
         // A segment that has not been opened may contain the end.
         if replay.gaps.range(expected..).next().is_some() {
-            replay.segments.iter_mut().for_each(|findings| findings.end = None);
+            for findings in &mut replay.segments {
+                findings.end = None;
+            }
         }
         if !replay.has_foreign_segment {
             replay.gaps = replay.gaps.split_off(&replay.first_segment);
@@ -204,7 +206,8 @@ impl Replay {
         visit: &mut dyn FnMut(&Segment, &Write),
     ) -> Result<(), OpenError> {
         let mut is_sealed = false;
-        (self.is_confirmed, self.is_closed) = (true, false);
+        self.is_confirmed = true;
+        self.is_closed = false;
         while let Some(step) = walk.next()? {
             let write = match step {
                 Step::Write(write) => write,
@@ -215,9 +218,10 @@ impl Replay {
             };
             visit(segment, &write);
             let Write { record, entries, end, defects, .. } = &write;
-            (self.first_segment, self.is_confirmed) =
-                (record.first_segment.min(segment.sequence()), *entries == end.data);
-            (self.is_closed, is_sealed) = (record.frames == [Frame::Close], record.frames == [Frame::Seal]);
+            self.first_segment = record.first_segment.min(segment.sequence());
+            self.is_confirmed = *entries == end.data;
+            self.is_closed = record.frames == [Frame::Close];
+            is_sealed = record.frames == [Frame::Seal];
             if let Err(what) = self.groups.apply(record, segment, *entries, defects) {
                 self.split(segment.sequence(), Damage::new(&segment.path, *entries, what));
             }
@@ -259,7 +263,8 @@ impl Replay {
         for group in self.groups.iter() {
             check_group(directory, group)?;
             let mut state = group.state.write();
-            if let Some(index) = state.damaged.keys().next().filter(|_| on_damage == OnDamage::Refuse)
+            if let Some(index) = state.damaged.keys().next()
+                && on_damage == OnDamage::Refuse
                 && let Some((segment, position)) = state.place(*index)
             {
                 let what = format!("entry {index} of {} does not match its checksum", group.id);
@@ -297,10 +302,12 @@ pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), Open
     let mut state = group.state.write();
     let damage = |what| Err(Damage::new(directory, 0, format!("{}: {what}", group.id)).into());
     if !state.is_complete() {
-        let (expected, found) = (state.start.base, state.base());
+        let expected = state.start.base;
+        let found = state.base();
         return damage(format!("the log should continue after {expected}, but continues after {found}"));
     }
-    let (commit, last) = (state.hard_state.commit, state.last_id().index);
+    let commit = state.hard_state.commit;
+    let last = state.last_id().index;
     if commit > last {
         return damage(format!("entry {commit} is committed, but the log ends at {last}"));
     }

@@ -105,16 +105,17 @@ impl Walk {
         limit: Option<u64>,
         on_damage: OnDamage,
     ) -> Result<Self, OpenError> {
-        let (damage, unreadable, patches) = Default::default();
-        let (window, at, segment) =
-            (Window::new(segment, on_damage)?, segment.zones().first_write(), Arc::clone(segment));
-        let (header, starts) = (segment.header.encode(), segment.zones().start);
+        let window = Window::new(segment, on_damage)?;
+        let at = segment.zones().first_write();
+        let segment = Arc::clone(segment);
+        let header = segment.header.encode();
+        let starts = segment.zones().start;
         let findings = Findings {
             segment,
-            damage,
+            damage: Vec::new(),
             has_lost_copies: false,
-            unreadable,
-            patches,
+            unreadable: BTreeSet::new(),
+            patches: Vec::new(),
             end: None,
             is_torn: false,
         };
@@ -137,12 +138,14 @@ impl Walk {
         if self.is_done || self.limit.is_some_and(|limit| self.at.data >= limit) {
             return Ok(None);
         }
-        let (at, slots) = (self.at, self.slots(self.at)?);
+        let at = self.at;
+        let slots = self.slots(self.at)?;
         if let Some(write) = self.read_write(&slots)? {
             return Ok(Some(Step::Write(write)));
         }
         let (has_later_writes, resume) = self.find_later_write()?;
-        (self.at, self.is_done) = (resume.unwrap_or(at), resume.is_none());
+        self.at = resume.unwrap_or(at);
+        self.is_done = resume.is_none();
         let (last, heads) = self.last;
         let is_end = match slots {
             [Slot::End(_), _] | [_, Slot::End(_)] => true,
@@ -198,8 +201,11 @@ impl Walk {
     /// Returns the record in `slot` with its bytes and the end of its write, if that begins at `start` and fits the segment.
     fn decode<'a>(&self, slot: &'a Slot, start: u64) -> Option<(Record, &'a [u8], Offsets)> {
         let Slot::Record(head, bytes) = slot else { return None };
-        let (record, limits) =
-            (decode::<Record>(bytes).filter(|_| head.start() == start)?, self.findings.segment.zones().end);
+        if head.start() != start {
+            return None;
+        }
+        let record = decode::<Record>(bytes)?;
+        let limits = self.findings.segment.zones().end;
         let entries = record.frames.iter().map(|frame| frame.size().entries).sum();
         let at = Offsets { index: record.index_offset.min(limits.index), data: start };
         let end = at.after(WriteSize { record: bytes.len() as u64, entries });
@@ -208,7 +214,8 @@ impl Walk {
 
     /// Reads the write whose record is in one of these slots, and moves past it.
     fn read_write(&mut self, slots: &[Slot; 2]) -> Result<Option<Write>, OpenError> {
-        let (at, seed) = (self.at, self.findings.segment.seed);
+        let at = self.at;
+        let seed = self.findings.segment.seed;
         let found = slots.iter().find_map(|slot| self.decode(slot, at.data));
         let Some((record, bytes, end)) = found.filter(|(record, ..)| record.index_offset == at.index) else {
             return Ok(None);
@@ -216,7 +223,9 @@ impl Walk {
         // A write begins only when the one before is durable.
         let is_confirmed = self.limit.is_some()
             || self.slots(end)?.iter().any(|slot| matches!(slot, Slot::Begun(_) | Slot::Record(..)));
-        let (entries, defects, invalid) = (at.entries(bytes.len() as u64), Defects::new(), Vec::new());
+        let entries = at.entries(bytes.len() as u64);
+        let defects = Defects::new();
+        let invalid = Vec::new();
         let mut write = Write { record, entries, end, defects, invalid };
         self.verify_entries(&mut write, if is_confirmed { Defect::Damaged } else { Defect::Unconfirmed })?;
         let heads = slots[0].head().zip(slots[1].head());
@@ -237,11 +246,13 @@ impl Walk {
             }
         }
         for entries in write.invalid.chunk_by(|one, next| one.0 == next.0) {
-            let ((group, first, position), (_, last, _)) = (entries[0], entries[entries.len() - 1]);
+            let (group, first, position) = entries[0];
+            let (_, last, _) = entries[entries.len() - 1];
             let what = format!("{} of {group} cannot be read", describe_entries(first.index.0, last.index.0));
             self.findings.damage.push(Damage::new(&self.findings.segment.path, position.offset(), what));
         }
-        (self.last, self.at) = ((at, heads), end);
+        self.last = (at, heads);
+        self.at = end;
         Ok(Some(write))
     }
 
@@ -253,7 +264,9 @@ impl Walk {
                 let bytes = self.window.bytes(position.offset(), position.bytes())?;
                 if codec.verify(id, bytes).is_none() {
                     let recorded = codec.recorded_defect(id, bytes);
-                    write.invalid.extend(recorded.is_none().then_some((frame.group, id, position)));
+                    if recorded.is_none() {
+                        write.invalid.push((frame.group, id, position));
+                    }
                     write.defects.insert(position.offset(), recorded.unwrap_or(defect));
                 }
             }
@@ -264,7 +277,9 @@ impl Walk {
     /// Searches the rest of both zones. Returns whether a write has begun after the current place, and the first such write
     /// whose record is intact.
     fn find_later_write(&mut self) -> Result<(bool, Option<Offsets>), OpenError> {
-        let (mut is_found, mut first, segment) = (false, None::<Offsets>, Arc::clone(&self.findings.segment));
+        let mut is_found = false;
+        let mut first = None::<Offsets>;
+        let segment = Arc::clone(&self.findings.segment);
         for (mut offset, end) in self.at.both().into_iter().zip(segment.zones().end.both()) {
             while let Some(found) = self.find_stamp(offset + HEAD_BYTES, end.min(self.window.size))? {
                 offset = found;
@@ -274,7 +289,9 @@ impl Walk {
                 let Some(head) = slot.head().filter(is_valid) else { continue };
                 let data = head.start();
                 is_found |= data > self.at.data;
-                if let Some((record, ..)) = self.decode(&slot, data).filter(|_| data > self.at.data) {
+                if let Some((record, ..)) = self.decode(&slot, data)
+                    && data > self.at.data
+                {
                     let earlier = first.filter(|first| first.data < data);
                     first = earlier.or(Some(Offsets { index: record.index_offset, data }));
                     break;
@@ -303,7 +320,8 @@ impl Walk {
 
     /// Ends the log at the current place, which has these slots.
     fn end(&mut self, slots: &[Slot; 2]) {
-        let (findings, (last, _)) = (&mut self.findings, self.last);
+        let findings = &mut self.findings;
+        let (last, _) = self.last;
         // If a flush has failed, the kernel may show the last write although it never reached the disk.
         let ranges = last.both().into_iter().zip(self.at.both()).map(|(start, end)| start..end + HEAD_BYTES);
         findings.patches.extend(ranges.map(|range| (range, Vec::new())));
@@ -328,7 +346,8 @@ impl Findings {
 
     /// Plans the unused markers after `end`, and an end marker in the chosen `zones`. The last write begins at `last`.
     pub(crate) fn restore_end(&mut self, last: Offsets, end: Offsets, zones: [bool; 2]) {
-        let (seed, unused) = (self.segment.seed, self.segment.zones().unused(end.index));
+        let seed = self.segment.seed;
+        let unused = self.segment.zones().unused(end.index);
         for (offset, _) in end.both().into_iter().zip(zones).filter(|(_, is_chosen)| *is_chosen) {
             self.restore(offset, Head::new(seed, last, &[]).encode(seed, offset, &[]), None);
         }
@@ -338,7 +357,9 @@ impl Findings {
     /// Plans to write `bytes` at `offset`. If damage has caused this, `lost` says what they are.
     pub(crate) fn restore(&mut self, offset: u64, bytes: Vec<u8>, lost: Option<&str>) {
         // One place stands for all copies in a segment, because a lost page can have many.
-        if let Some(lost) = lost.filter(|_| !self.has_lost_copies) {
+        if let Some(lost) = lost
+            && !self.has_lost_copies
+        {
             let what = format!("a {lost} cannot be read here, but its copy can");
             self.damage.push(Damage::new(&self.segment.path, offset, what));
             self.has_lost_copies = true;

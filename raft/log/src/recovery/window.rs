@@ -27,15 +27,21 @@ impl Window {
 
     pub(super) fn new(segment: &Arc<Segment>, on_damage: OnDamage) -> Result<Self, OpenError> {
         let size = segment.file.size().context("read the size of", &segment.path)?;
-        let (parts, unreadable) = Default::default();
-        Ok(Self { segment: Arc::clone(segment), size, on_damage, parts, unreadable })
+        Ok(Self {
+            segment: Arc::clone(segment),
+            size,
+            on_damage,
+            parts: Default::default(),
+            unreadable: BTreeSet::new(),
+        })
     }
 
     /// Returns `length` bytes at `offset`, or none if the zone or the file ends before.
     pub(super) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], OpenError> {
         let ends = self.segment.zones().end;
         let zone = usize::from(offset >= ends.index);
-        let (end, limit) = (offset.saturating_add(length), ends.both()[zone].min(self.size));
+        let end = offset.saturating_add(length);
+        let limit = ends.both()[zone].min(self.size);
         if end > limit {
             return Ok(&[]);
         }
@@ -50,7 +56,8 @@ impl Window {
 
     /// Reads from the beginning of a page up to `end`.
     fn read(&mut self, start: u64, end: u64) -> Result<Vec<u8>, OpenError> {
-        let (mut bytes, Segment { file, path, .. }) = (vec![0; to_usize(end - start)], &*self.segment);
+        let mut bytes = vec![0; to_usize(end - start)];
+        let Segment { file, path, .. } = &*self.segment;
         if file.read_exact_at(&mut bytes, start).is_ok() {
             return Ok(bytes);
         }

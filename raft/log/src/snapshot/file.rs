@@ -140,7 +140,8 @@ impl SnapshotFile {
             return Err(Damage::new(path, 0, "this snapshot belongs to another log, group or entry").into());
         }
         let bytes = file.size().context("read the size of", path)?.saturating_sub(start);
-        let (chunks, rest) = (bytes / (CHUNK_BYTES + CHECKSUM_BYTES), bytes % (CHUNK_BYTES + CHECKSUM_BYTES));
+        let chunks = bytes / (CHUNK_BYTES + CHECKSUM_BYTES);
+        let rest = bytes % (CHUNK_BYTES + CHECKSUM_BYTES);
         let size = chunks * CHUNK_BYTES + rest.saturating_sub(CHECKSUM_BYTES);
         Ok(Self { file, path: path.to_owned(), seed: owner.seed(last), start, size, membership })
     }

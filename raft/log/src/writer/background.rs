@@ -73,7 +73,8 @@ impl BackgroundWorker {
         next_number: u64,
     ) -> Self {
         let spares = Mutex::new(Spares { ready, next_number, ..Spares::default() });
-        let (changed, is_closing) = (Condvar::new(), AtomicBool::new(false));
+        let changed = Condvar::new();
+        let is_closing = AtomicBool::new(false);
         shared.check_free_space(segment_bytes);
         Self {
             runner: Arc::new(TaskRunner { shared, segment_bytes, spares, changed, is_closing }),
@@ -138,7 +139,7 @@ impl BackgroundWorker {
     /// Returns why no spare file could be made, if none is ready.
     pub(crate) fn failure(&self) -> Option<Arc<OpenError>> {
         let spares = self.runner.spares.lock();
-        spares.failure.clone().filter(|_| spares.ready.is_empty())
+        if spares.ready.is_empty() { spares.failure.clone() } else { None }
     }
 
     /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log, the failed
@@ -167,7 +168,11 @@ impl BackgroundWorker {
     /// Reuses or removes segments that are no longer needed.
     pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
-            self.submit(Box::new(|runner| segments.into_iter().for_each(|segment| runner.retire(segment))));
+            self.submit(Box::new(|runner| {
+                for segment in segments {
+                    runner.retire(segment);
+                }
+            }));
         }
     }
 
@@ -242,7 +247,8 @@ impl TaskRunner {
         let number = self.spares.lock().take_number();
         let prepared = self.prepare(number, self.segment_bytes);
         let mut spares = self.spares.lock();
-        (spares.in_progress, spares.failure) = (false, None);
+        spares.in_progress = false;
+        spares.failure = None;
         match prepared {
             Ok(spare) => spares.ready.push_back(spare),
             Err(error) => {
@@ -254,7 +260,8 @@ impl TaskRunner {
     }
 
     fn prepare(&self, number: u64, size: u64) -> Result<SpareFile, OpenError> {
-        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        let files = &*self.shared.files;
+        let directory = &*self.shared.directory;
         let prepared = SpareFile::new(files, directory, number, size, &self.is_closing);
         let error = prepared.as_ref().err();
         match error.filter(|error| !error.is_exhausted() && !self.is_closing.load(Ordering::Relaxed)) {
@@ -285,7 +292,8 @@ impl TaskRunner {
     }
 
     fn reuse(&self, segment: Segment) -> Result<(), OpenError> {
-        let (files, directory) = (&*self.shared.files, &*self.shared.directory);
+        let files = &*self.shared.files;
+        let directory = &*self.shared.directory;
         // Rename the file before changing it. A file with the name of a segment must never contain anything else.
         let number = self.spares.lock().take_number();
         let path = FileName::Spare(number).path(directory);

@@ -23,7 +23,8 @@ impl Shared {
     pub(crate) fn check_free_space(&self, segment_bytes: u64) -> Option<u64> {
         // Do not warn if the file system cannot report its free space.
         let free = self.files.free_bytes(&self.directory).ok()?;
-        let (directory, mib) = (self.directory.display(), free >> 20);
+        let directory = self.directory.display();
+        let mib = free >> 20;
         if free >= SEGMENTS_MIN.saturating_mul(segment_bytes) {
             self.conditions.clear(Kind::DiskAlmostFull);
         } else {

@@ -43,7 +43,8 @@ impl OpenLog {
     }
 
     pub(crate) fn start_thread(&mut self) -> io::Result<()> {
-        let (tasks, writer) = (self.writer.lock().background.delegate(), Arc::clone(&self.writer));
+        let tasks = self.writer.lock().background.delegate();
+        let writer = Arc::clone(&self.writer);
         self.thread = Some(thread::spawn("log-background", move || maintain(&tasks, &writer))?);
         Ok(())
     }
@@ -105,8 +106,8 @@ impl DerefMut for WriterGuard<'_> {
 impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
-            let (path, source) =
-                (self.0.shared.directory.clone(), io::Error::other("the thread has panicked"));
+            let path = self.0.shared.directory.clone();
+            let source = io::Error::other("the thread has panicked");
             self.0.shared.fail(OpenError::Io { action: "write the log in", path, source });
         }
     }

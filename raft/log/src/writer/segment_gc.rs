@@ -74,9 +74,12 @@ impl LogWriter {
     /// Copies everything to a new segment, and frees all earlier ones. If `has_read_errors`, does that only if all entries can be
     /// read, because the errors may be temporary.
     pub(crate) fn evacuate(&mut self, has_read_errors: bool) -> Result<(), StorageError> {
-        for log in self.groups.iter().filter(|_| has_read_errors) {
-            let (reader, base) = (self.reader(log), log.state.read().base());
-            read_after(&reader, base.index)?;
+        if has_read_errors {
+            for log in self.groups.iter() {
+                let reader = self.reader(log);
+                let base = log.state.read().base();
+                read_after(&reader, base.index)?;
+            }
         }
         if has_read_errors && self.groups.has_damaged_entries() {
             return Ok(());
@@ -134,13 +137,15 @@ impl LogWriter {
 
     /// Returns where the log of a group begins in its copy, or `None` if it need not be copied now.
     fn start_of_copy(&self, log: &GroupLog) -> Option<LogStart> {
-        let (gc, state) = (&self.segment_gc, log.state.read());
+        let gc = &self.segment_gc;
+        let state = log.state.read();
         // A group is copied from its durable state, so no frame of it may be staged.
         if state.first_segment().is_none_or(|first| first >= gc.segment) || self.staged.has(log.id) {
             return None;
         }
         // Entries that the snapshot contains are only useful to followers that are behind, unless the snapshot is damaged.
-        let (base, snapshot) = (state.base(), state.start.snapshot);
+        let base = state.base();
+        let snapshot = state.start.snapshot;
         if snapshot.index <= base.index
             || state.bytes_after(base.index) <= gc.group_bytes_max
             || state.is_snapshot_damaged()
@@ -154,7 +159,10 @@ impl LogWriter {
     /// Looks for groups that keep old segments alive. Called after the log has changed to a new segment.
     pub(super) fn plan_gc(&mut self) {
         let count = self.segments.len();
-        let Some(middle) = self.segments.get(count / 2).filter(|_| count > SEGMENTS_KEPT) else { return };
+        if count <= SEGMENTS_KEPT {
+            return;
+        }
+        let middle = &self.segments[count / 2];
         let size: u64 = self.segments.iter().map(|segment| segment.header.size).sum();
         let needed = self.groups.iter().map(needed_bytes);
         let group_bytes_max = (size / count as u64 / GROUPS_PER_SEGMENT).max(GROUP_BYTES_MIN);
@@ -181,7 +189,9 @@ impl LogWriter {
                     self.shared.logger,
                     "{} still needs old files of the log, with {bytes} bytes -> ask for a snapshot", log.id
                 );
-                log.usage.lock().on_compaction_needed.iter().for_each(|ask| ask());
+                if let Some(ask) = &log.usage.lock().on_compaction_needed {
+                    ask();
+                }
             }
         }
         self.segment_gc = plan;
@@ -209,7 +219,8 @@ fn needed_bytes(log: &Arc<GroupLog>) -> u64 {
 
 /// Reads all entries after `base`. A damaged one is returned as zeros, with its defect.
 fn read_after(reader: &DiskReader, base: LogIndex) -> Result<Vec<(Entry, Option<Defect>)>, StorageError> {
-    let (mut entries, last) = (Vec::new(), reader.last_index()?);
+    let mut entries = Vec::new();
+    let last = reader.last_index()?;
     while let index = LogIndex(base.0 + 1 + entries.len() as u64)
         && index <= last
     {

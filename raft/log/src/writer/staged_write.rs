@@ -64,9 +64,18 @@ pub(crate) struct StagedWrite {
 impl StagedWrite {
     /// Returns an empty write that begins at `end`.
     pub(crate) fn new(end: Offsets, segment: Arc<Segment>) -> Self {
-        let (record, size, defects) = Default::default();
-        let (unused_end, buffer) = (segment.zones().unused(end.index).end, vec![0; RECORD_ROOM]);
-        Self { segment, end, is_blocked: false, unused_end, record, size, buffer, defects }
+        let unused_end = segment.zones().unused(end.index).end;
+        let buffer = vec![0; RECORD_ROOM];
+        Self {
+            segment,
+            end,
+            is_blocked: false,
+            unused_end,
+            record: Record::default(),
+            size: WriteSize::default(),
+            buffer,
+            defects: Vec::new(),
+        }
     }
 
     pub(crate) const fn segment(&self) -> &Arc<Segment> {
@@ -131,7 +140,9 @@ impl StagedWrite {
         );
         if let Some(codec) = frame.of_group().map(|frame| self.segment.codec(frame.group)) {
             self.buffer.reserve(to_usize(size.entries + PAGE));
-            entries.for_each(|entry| codec.put(entry, &mut self.buffer));
+            for entry in entries {
+                codec.put(entry, &mut self.buffer);
+            }
         }
         self.size = self.size + size;
         self.record.frames.push(frame);
@@ -145,8 +156,8 @@ impl StagedWrite {
     /// Replaces those entries of the last frame with placeholders that have a defect.
     pub(crate) fn put_placeholders(&mut self, defects: impl Iterator<Item = Option<Defect>>) {
         let Some(frame) = self.record.frames.last().and_then(Frame::of_group) else { return };
-        let (codec, first) =
-            (self.segment.codec(frame.group), self.buffer.len() - to_usize(self.size.entries));
+        let codec = self.segment.codec(frame.group);
+        let first = self.buffer.len() - to_usize(self.size.entries);
         let entries = frame.entries(self.size.entries - frame.entries_bytes()).zip(defects);
         for ((id, position), defect) in entries.filter_map(|(entry, defect)| Some((entry, defect?))) {
             let head = &mut self.buffer[first + to_usize(position.offset())..][..entry::HEAD_BYTES];
@@ -157,13 +168,18 @@ impl StagedWrite {
 
     /// Writes to both zones, and returns the size of the write. The record releases the segments before `first_segment`.
     pub(crate) fn write(&mut self, first_segment: u64) -> Result<WriteSize, OpenError> {
-        (self.record.index_offset, self.record.first_segment) = (self.end.index, first_segment);
-        let (record, at, Segment { seed, file, path, .. }) = (encode(&self.record), self.end, &*self.segment);
+        self.record.index_offset = self.end.index;
+        self.record.first_segment = first_segment;
+        let record = encode(&self.record);
+        let at = self.end;
+        let Segment { seed, file, path, .. } = &*self.segment;
         let size = WriteSize { record: record.len() as u64, ..self.size };
-        let (head, marker, end) = (Head::new(*seed, at, &record), Head::new(*seed, at, &[]), at.after(size));
+        let head = Head::new(*seed, at, &record);
+        let marker = Head::new(*seed, at, &[]);
+        let end = at.after(size);
 
-        let (first, copy) =
-            (self.buffer.len() - to_usize(size.entries), head.encode(*seed, at.data, &record));
+        let first = self.buffer.len() - to_usize(size.entries);
+        let copy = head.encode(*seed, at.data, &record);
         let start = first.saturating_sub(copy.len());
         self.buffer.splice(start..first, copy);
         let staged = self.buffer.len();

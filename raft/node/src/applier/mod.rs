@@ -205,8 +205,8 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
-        let (mut report, is_first) =
-            (ApplyReport::default(), |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..)));
+        let mut report = ApplyReport::default();
+        let is_first = |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..));
         while let Some(ApplyJob::AnswerFirst(query, waiter)) =
             queue.with_jobs(|jobs| jobs.remove(jobs.iter().position(is_first)?))
         {
@@ -362,7 +362,8 @@ impl<S: StateMachine> Applier<S> {
                 if self.is_awaited {
                     self.outcomes.push((entry.id.index, outcome));
                 }
-                (report.applied, report.entries) = (Some(entry.id.index), report.entries + 1);
+                report.applied = Some(entry.id.index);
+                report.entries = report.entries + 1;
                 slice.end_call(&self.activity);
                 if slice.is_over() {
                     if let Some(last) = entries.last_id().filter(|last| *last != entry.id) {
@@ -416,7 +417,8 @@ impl<S: StateMachine> Applier<S> {
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
         // Release the lock before the clients get their outcomes, because a callback may take long.
         let waiters = self.waiters.lock().take_commands(last);
-        let (mut outcomes, mut wakes) = (std::mem::take(&mut self.outcomes).into_iter(), Vec::new());
+        let mut outcomes = std::mem::take(&mut self.outcomes).into_iter();
+        let mut wakes = Vec::new();
         for (first, waiter) in waiters {
             report.responses += waiter.count();
             let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);

@@ -119,7 +119,8 @@ impl ApplyTask {
 
     /// Runs the applier for one time slice, and reports to the loop. Returns whether there is more to do.
     pub(crate) fn run(&self) -> bool {
-        let (mut applier, begin) = (self.applier.lock(), Instant::now());
+        let mut applier = self.applier.lock();
+        let begin = Instant::now();
         match applier.as_mut().map(|(applier, _)| applier.run(&self.queue, SLICE)) {
             Some(Ok(report)) => {
                 if report.batches > 0 {
@@ -200,7 +201,8 @@ impl Pool {
     }
 
     fn work(self: &Arc<Self>) {
-        let (mut state, mut has_timed_out) = (self.state.lock(), false);
+        let mut state = self.state.lock();
+        let mut has_timed_out = false;
         loop {
             state.is_waking = false;
             while self.has_room(&state)
@@ -215,7 +217,9 @@ impl Pool {
                 });
                 state.waiting.extend(unfinished);
                 let own = state.running.iter().position(|other| *other == begin);
-                own.into_iter().for_each(|own| _ = state.running.swap_remove(own));
+                if let Some(own) = own {
+                    state.running.swap_remove(own);
+                }
                 has_timed_out = false;
             }
             let is_spare = state.threads > 1;

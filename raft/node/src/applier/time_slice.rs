@@ -29,7 +29,8 @@ impl TimeSlice {
 
     /// Records the end of a call. A node that stops cannot wait for many slow calls that follow cheap ones.
     pub(super) fn end_call(&mut self, activity: &Activity) {
-        let (calls, due) = (self.calls.0 + 1, self.calls.1);
+        let calls = self.calls.0 + 1;
+        let due = self.calls.1;
         if calls < due && !activity.is_stopping.load(Ordering::Relaxed) {
             self.calls.0 = calls;
             return;

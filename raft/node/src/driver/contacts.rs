@@ -56,10 +56,9 @@ impl Contacts {
 
     /// Records that the members for which `is_down` returns `true` seem to have ended.
     pub(super) fn on_down(&mut self, is_down: impl Fn(&NodeId) -> bool) {
-        self.heard
-            .iter_mut()
-            .filter(|contact| is_down(&contact.node))
-            .for_each(|contact| contact.is_down = true);
+        for contact in self.heard.iter_mut().filter(|contact| is_down(&contact.node)) {
+            contact.is_down = true;
+        }
     }
 
     fn last(&self, node: NodeId) -> Option<u64> {

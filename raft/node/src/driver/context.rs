@@ -35,7 +35,8 @@ pub(crate) struct Context {
 
 impl Context {
     pub(super) fn new(config: &Config, options: Options, conditions: Conditions) -> Self {
-        let (election_ticks, heartbeat_ticks) = (config.election_ticks.into(), config.heartbeat_ticks.into());
+        let election_ticks = config.election_ticks.into();
+        let heartbeat_ticks = config.heartbeat_ticks.into();
         Self {
             max_backlog_bytes: options.catch_up_log_bytes.max(config.max_applying_bytes as u64),
             max_shared_bytes: config.max_entry_bytes.min(config.max_uncommitted_bytes / 16),

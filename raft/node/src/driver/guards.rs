@@ -41,8 +41,8 @@ struct Leading {
 impl GuardIssuer {
     /// `epoch` is the epoch of the state machine at the start.
     pub(crate) fn new(context: &Context, epoch: u64) -> Self {
-        let (options, election_ticks) =
-            (&context.options, u32::try_from(context.election_ticks).unwrap_or(u32::MAX));
+        let options = &context.options;
+        let election_ticks = u32::try_from(context.election_ticks).unwrap_or(u32::MAX);
         Self {
             epoch: options.epoch.max(epoch),
             lasts: options.tick.saturating_mul(election_ticks) / 4 * 3,

@@ -62,7 +62,8 @@ impl MembershipChanges {
         context: &Context,
     ) {
         let MembershipChange { planned_from, change, mut completion } = request;
-        let (leader, membership) = (raw.leader(), raw.membership().clone());
+        let leader = raw.leader();
+        let membership = raw.membership().clone();
         let stage = match change {
             _ if raw.role() != StateRole::Leader => Err(ConfChangeError::NotLeader { leader }),
             _ if planned_from.is_some_and(|planned_from| planned_from != membership) => {

@@ -94,7 +94,8 @@ impl Driver {
         storage: &impl StorageWriter,
         conditions: Conditions,
     ) -> Result<(Self, Applier<S>), StartError> {
-        let (log, context) = (storage.reader(), Context::new(&config, options, conditions));
+        let log = storage.reader();
+        let context = Context::new(&config, options, conditions);
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
@@ -103,7 +104,8 @@ impl Driver {
         let mut applier = Applier::new(state_machine, context.options.epoch);
         applier.recover(&log, snapshot, &mut config.applied)?;
         let superseded = (applier.applied_id.index > snapshot_index).then_some(snapshot_index);
-        let (seed, copies) = (config.seed, StreamedSnapshots::default());
+        let seed = config.seed;
+        let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
         let streaming = StreamingStorage {
             storage: storage.reader(),
@@ -152,7 +154,8 @@ impl Driver {
 
     /// Lets all parts check their timeouts, after a tick of the [`RawNode`].
     pub(super) fn check_timeouts(&mut self) {
-        let (raw, context) = (&mut self.raw, &mut self.context);
+        let raw = &mut self.raw;
+        let context = &mut self.context;
         self.proposals.on_tick(context);
         self.dispatch.on_tick(context);
         self.reads.on_tick(raw, &self.dispatch, context);
@@ -169,7 +172,9 @@ impl Driver {
             self.transfers.hand_over(HandOver::DiskFull, raw, &self.contacts, context);
         }
         self.transfers.hand_over_if_slow(raw, &self.dispatch, &self.contacts, context);
-        if let Some(clock) = self.log_clock.as_mut().filter(|_| !self.proposals.is_paused()) {
+        if !self.proposals.is_paused()
+            && let Some(clock) = &mut self.log_clock
+        {
             clock.on_tick(raw, self.dispatch.applied);
         }
     }
@@ -209,7 +214,9 @@ impl Driver {
         self.guards.learn_epoch(report.status.epoch);
         self.proposals.dispatched -= report.responses;
         self.reads.dispatched -= report.answers;
-        if let Some(clock) = self.log_clock.as_mut().filter(|_| report.applied.is_some()) {
+        if report.applied.is_some()
+            && let Some(clock) = &mut self.log_clock
+        {
             clock.on_applied(report.status.next_deadline);
         }
         self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);

@@ -159,7 +159,8 @@ impl PendingProposals {
         let Some(last) = run.last().map(|entry| entry.id) else { return };
         debug_assert!(last.index > self.committed.index, "no entry is committed twice");
         let is_new_term = last.term > self.committed.term;
-        (self.committed, self.committed_at) = (last, now);
+        self.committed = last;
+        self.committed_at = now;
         // The client that also waits for entries after `run`. There is at most one, because each index of a term has
         // only one entry.
         let mut open = None;
@@ -190,7 +191,8 @@ impl PendingProposals {
 
     /// Handles that the state machine is restored from a snapshot up to `last`.
     pub(crate) fn on_restored(&mut self, last: EntryId, leader: Option<NodeId>, now: u64) {
-        (self.committed, self.committed_at) = (last, now);
+        self.committed = last;
+        self.committed_at = now;
         self.settle(leader);
     }
 

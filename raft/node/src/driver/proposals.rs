@@ -68,7 +68,8 @@ struct Pause {
 impl Proposals {
     /// `committed` is the last entry that the state machine contains at the start.
     pub(super) fn new(committed: EntryId, check: Check) -> Self {
-        let (pending, budget) = (PendingProposals::new(committed), MemoryBudget::of(usize::MAX));
+        let pending = PendingProposals::new(committed);
+        let budget = MemoryBudget::of(usize::MAX);
         Self {
             queue: VecDeque::new(),
             queued: 0,
@@ -194,7 +195,8 @@ impl Proposals {
         context: &Context,
     ) {
         let ticks = u64::try_from(time.as_nanos().div_ceil(context.options.tick.as_nanos())).unwrap_or(0);
-        let (until, report_by) = (context.now() + ticks, context.now() + ticks / 2);
+        let until = context.now() + ticks;
+        let report_by = context.now() + ticks / 2;
         self.pause = Some(Pause { until, client: Some(client), report_by });
         self.check_pause(raw, context.now());
         self.pause.take_if(|_| ticks == 0);

@@ -139,7 +139,8 @@ impl Reads {
                     continue;
                 }
                 let Read { query, consistency, waiter } = read;
-                (self.waiting, self.dispatched) = (self.waiting - 1, self.dispatched + 1);
+                self.waiting = self.waiting - 1;
+                self.dispatched = self.dispatched + 1;
                 dispatch.jobs.push(match query {
                     Some(query) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
                         ApplyJob::AnswerFirst(query, waiter)
@@ -157,12 +158,15 @@ impl Reads {
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);
-        let (leader, committed) = (raw.leader(), Stage::At(raw.hard_state().commit));
+        let leader = raw.leader();
+        let committed = Stage::At(raw.hard_state().commit);
         self.stages.retain(|stage, reads| {
             // The core returns a read index only together with the entries up to there.
             let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
             if awaits_entries && dispatch.applied < dispatch.last.index {
-                reads.iter_mut().for_each(|(_, deadline)| *deadline = deadline.saturating_add(1));
+                for (_, deadline) in reads.iter_mut() {
+                    *deadline = deadline.saturating_add(1);
+                }
             }
             for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now || is_stuck) {
                 self.waiting -= 1;

@@ -50,7 +50,8 @@ impl Transfers {
         raw: &mut RawNode,
         context: &Context,
     ) {
-        let (leader, leads) = (raw.leader(), raw.role() == StateRole::Leader);
+        let leader = raw.leader();
+        let leads = raw.role() == StateRole::Leader;
         if leader == Some(to) {
             if leads && raw.transfer_leader(to).is_ok() {
                 debug!(context.logger(), "asked to stay the leader -> cancel the transfer of leadership");

@@ -135,7 +135,8 @@ impl Writes {
 
 impl OutOfSpace {
     fn warn(&self, context: &Context) {
-        let (conditions, error) = (&context.conditions, &self.reason);
+        let conditions = &context.conditions;
+        let error = &self.reason;
         if lacks_descriptor(error) {
             raise!(
                 conditions,

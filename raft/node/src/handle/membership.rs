@@ -83,11 +83,13 @@ impl<S> Handle<S> {
         let time_left = || timeout.saturating_sub(begin.elapsed());
         loop {
             let core = self.status().core;
-            let (membership, steps) = (&core.membership, plan(&core.membership));
+            let membership = &core.membership;
+            let steps = plan(&core.membership);
             // Only new voters of a valid change are added as learners. The node refuses all other changes itself.
             let is_valid =
                 core.role == StateRole::Leader && membership.after(&change_of(steps.clone())).is_ok();
-            let new_voters: Vec<_> = steps.iter().filter_map(added_voter).filter(|_| is_valid).collect();
+            let new_voters: Vec<_> =
+                if is_valid { steps.iter().filter_map(added_voter).collect() } else { Vec::new() };
             let strangers = new_voters.iter().filter(|node| !membership.contains(**node));
             let as_learners: Vec<_> = strangers.map(|node| ChangeStep::AddLearner(*node)).collect();
             let is_last = as_learners.is_empty();
@@ -125,7 +127,8 @@ impl<S> Handle<S> {
         let mut round = None;
         while !time_left().is_zero() {
             let status = self.status();
-            let (core, now) = (&status.core, status.counters.ticks);
+            let core = &status.core;
+            let now = status.counters.ticks;
             let (last, since) = *round.get_or_insert((core.last_index, now));
             match core.progress.iter().find(|(node, _)| *node == learner) {
                 Some((_, progress)) if progress.matched < last => thread::sleep(self.shared.tick),

@@ -232,8 +232,9 @@ impl<S> Handle<S> {
         kind: fn(&NodeMetrics) -> &RequestMetrics,
         convert: fn(Outcomes<T>) -> Outcome<R>,
     ) -> (Option<Waiter>, Ticket<R>) {
-        let ((completion, ticket), metrics, begin) =
-            (self.ticket(), Arc::clone(&self.shared.metrics), Instant::now());
+        let (completion, ticket) = self.ticket();
+        let metrics = Arc::clone(&self.shared.metrics);
+        let begin = Instant::now();
         if count == 0 {
             completion.complete(convert(Outcomes::new(0)));
             return (None, ticket);

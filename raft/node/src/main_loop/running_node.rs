@@ -85,7 +85,11 @@ impl WriteMode {
         metrics: &NodeMetrics,
     ) -> Result<Option<WriteReport>, StopReason> {
         match self {
-            Self::Thread(task) => tasks.writes.extend(task.queue.push(jobs).then(|| Arc::clone(task))),
+            Self::Thread(task) => {
+                if task.queue.push(jobs) {
+                    tasks.writes.push(Arc::clone(task));
+                }
+            }
             Self::Inline(_) if jobs.is_empty() => {}
             Self::Inline(writer) => {
                 let begin = Instant::now();
@@ -106,7 +110,9 @@ impl RunningNode {
         self.shared.requests.release(request.calls());
         if !matches!(request, Request::Propose(_) | Request::ProposeEach(_) | Request::Read(_)) {
             // This request takes effect at once, and must not overtake the commands that came before it.
-            self.driver.log_clock.iter_mut().for_each(|log_clock| log_clock.advance(clock.now()));
+            if let Some(log_clock) = &mut self.driver.log_clock {
+                log_clock.advance(clock.now());
+            }
             self.driver.propose();
         }
         let Driver { raw, context, proposals, reads, membership, transfers, dispatch, snapshots, .. } =
@@ -161,7 +167,9 @@ impl RunningNode {
             }
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
             Control::TransferAndStop => {
-                log_clock.iter_mut().for_each(|clock| clock.before_hand_over(raw));
+                if let Some(clock) = log_clock {
+                    clock.before_hand_over(raw);
+                }
                 transfers.begin_stop(raw, contacts, context);
             }
         }
@@ -225,7 +233,8 @@ impl RunningNode {
     /// Has another thread write the next snapshot, if there is one. The previous one has ended.
     pub(crate) fn begin_snapshot_task(&mut self) {
         let Some(task) = self.driver.snapshots.task.take() else { return };
-        let (to_loop, alive) = (self.shared.to_loop.clone(), Arc::clone(&self.snapshots.alive));
+        let to_loop = self.shared.to_loop.clone();
+        let alive = Arc::clone(&self.snapshots.alive);
         let is_cancelled = Arc::new(AtomicBool::new(false));
         let own = Arc::clone(&is_cancelled);
         let write = move || {
@@ -247,7 +256,8 @@ impl RunningNode {
     /// Records in `timers` when the node must run again even if nothing arrives.
     pub(crate) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
         let tick = (!self.quiescence.is_quiesced()).then(|| self.ticker.next());
-        let (next, key) = (tick.into_iter().chain(self.notices.due()).min(), self.shared.to_loop.node);
+        let next = tick.into_iter().chain(self.notices.due()).min();
+        let key = self.shared.to_loop.node;
         if next != self.timer {
             if let Some(before) = mem::replace(&mut self.timer, next) {
                 timers.remove(&(before, key));
@@ -259,8 +269,8 @@ impl RunningNode {
     /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody waits for them.
     pub(crate) fn warn_if_slow(&self, took: Duration) {
         let context = &self.driver.context;
-        let (took, heartbeat) =
-            (took.as_millis(), context.options.tick.as_millis() * u128::from(context.heartbeat_ticks));
+        let took = took.as_millis();
+        let heartbeat = context.options.tick.as_millis() * u128::from(context.heartbeat_ticks);
         if took > heartbeat {
             event!(
                 context.conditions,
@@ -274,8 +284,8 @@ impl RunningNode {
     /// Stops the node. The writer still executes its jobs. The applier gets one more time slice, except after
     /// a failure.
     pub(crate) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
-        let (logger, has_failed) =
-            (self.driver.context.logger(), !matches!(reason, StopReason::Requested | StopReason::Removed));
+        let logger = self.driver.context.logger();
+        let has_failed = !matches!(reason, StopReason::Requested | StopReason::Removed);
         if matches!(reason, StopReason::Requested) {
             info!(logger, "{reason}");
             self.driver.outbox.extend(mem::take(&mut self.notices).into_held());
@@ -301,7 +311,9 @@ impl RunningNode {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         if let WriteMode::Thread(task) = &self.writer {
-            tasks.writes.extend(task.queue.close().then(|| Arc::clone(task)));
+            if task.queue.close() {
+                tasks.writes.push(Arc::clone(task));
+            }
         }
     }
 }

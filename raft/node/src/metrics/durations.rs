@@ -46,7 +46,8 @@ impl Durations {
         for (power, &count) in (0..).zip(&self.buckets) {
             let count = count as f64;
             if count > 0.0 && below + count >= wanted {
-                let (from, to) = (if power == 0 { 0.0 } else { 2f64.powi(power - 1) }, 2f64.powi(power));
+                let from = if power == 0 { 0.0 } else { 2f64.powi(power - 1) };
+                let to = 2f64.powi(power);
                 let microseconds = from + (to - from) * ((wanted - below) / count);
                 return Some(Duration::from_secs_f64(microseconds * 1e-6));
             }

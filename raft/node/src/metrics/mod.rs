@@ -104,7 +104,9 @@ impl Collector for Metrics {
         self.own.collect(&mut out);
         // Release the lock before calling the sources, because one of them may take long.
         let added = self.added.lock().clone();
-        added.iter().for_each(|source| source.collect(&mut out));
+        for source in added.iter() {
+            source.collect(&mut out);
+        }
         out.finish()
     }
 }

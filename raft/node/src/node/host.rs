@@ -124,20 +124,23 @@ impl Host {
     /// Like [`new`](Self::new). The names of the threads begin with `name`.
     #[doc(hidden)]
     pub fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self> {
-        let (metrics, clock) = (Arc::new(NodeMetrics::new()), SystemClock::new());
+        let metrics = Arc::new(NodeMetrics::new());
+        let clock = SystemClock::new();
         let snapshots = BlockingPool::elastic(format!("{name}-snapshot"), POOL_THREADS);
         let readers = BlockingPool::elastic(format!("{name}-reader"), POOL_THREADS);
         let writer =
             WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
         let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
-        let (budget, started) = (MemoryBudget::of(MAX_UNCOMMITTED_BYTES), AtomicU64::new(0));
+        let budget = MemoryBudget::of(MAX_UNCOMMITTED_BYTES);
+        let started = AtomicU64::new(0);
         let mut inner =
             Inner { loops: Vec::new(), writer, snapshots, readers, started, clock, metrics, budget };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
             let main_loop = MainLoop::new(events, overrides.max_events_per_iteration, clock);
-            let (writer, appliers, metrics) =
-                (inner.writer.clone(), Arc::clone(&appliers), Arc::clone(&inner.metrics));
+            let writer = inner.writer.clone();
+            let appliers = Arc::clone(&appliers);
+            let metrics = Arc::clone(&inner.metrics);
             thread::spawn(format!("{name}-loop"), move || {
                 THREAD_ROLE.set(ThreadRole::Loop);
                 main_loop.run(&writer, &appliers, &metrics);
@@ -225,7 +228,8 @@ impl Host {
         config.seed = crate::env::random_u64();
         let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
-        let (inner, to_loop) = (&self.inner, self.next_sender());
+        let inner = &self.inner;
+        let to_loop = self.next_sender();
         driver.proposals.budget = inner.budget.share();
         let shared = Arc::new(Shared::new(&driver, to_loop.clone(), inner.clock, Arc::clone(&inner.metrics)));
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
@@ -248,7 +252,8 @@ impl Host {
         let threads =
             Threads { main_loop: in_loop.1, others: parts, applier: Arc::clone(&applier), timeouts };
         // On a server, this group has the metadata, without which no other group can be found.
-        let detector = self.heartbeat_thread.as_ref().filter(|_| transport.group() != GroupId::DEFAULT);
+        let detector =
+            if transport.group() == GroupId::DEFAULT { None } else { self.heartbeat_thread.as_ref() };
         let registration = detector.map(|thread| thread.register(transport.group(), to_loop.clone()));
         to_loop.send(Event::Start(Box::new(RunningNode {
             shared: Arc::clone(&shared),
@@ -274,7 +279,8 @@ impl Host {
     /// Chooses the loop of a new node.
     #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
     fn next_sender(&self) -> LoopSender {
-        let (loops, number) = (&self.inner.loops, self.inner.started.fetch_add(1, Ordering::Relaxed));
+        let loops = &self.inner.loops;
+        let number = self.inner.started.fetch_add(1, Ordering::Relaxed);
         LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
     }
 
@@ -296,7 +302,9 @@ impl Host {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.loops.iter().for_each(|events| _ = events.send((NodeKey::default(), Event::Close)));
+        for events in &self.loops {
+            events.send((NodeKey::default(), Event::Close));
+        }
     }
 }
 

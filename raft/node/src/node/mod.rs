@@ -128,13 +128,16 @@ impl<S> Node<S> {
 
     /// Like [`stop`](Self::stop), but a thread that has not ended yet counts as hung at once.
     pub fn stop_without_waiting(mut self) -> Result<(), StopReason> {
-        self.threads.iter_mut().for_each(|threads| threads.timeouts = Default::default());
+        if let Some(threads) = &mut self.threads {
+            threads.timeouts = Default::default();
+        }
         self.stop()
     }
 
     /// Sends the event that stops the node, and waits for the end. Returns a part that hangs.
     fn join(&mut self, stop: Event) -> Option<Component> {
-        let (threads, shared) = (self.threads.take()?, &self.handle.shared);
+        let threads = self.threads.take()?;
+        let shared = &self.handle.shared;
         shared.to_loop.send(stop);
         // If this is called in a client's callback, the thread would wait for itself.
         if self.handle.would_deadlock() {

@@ -46,7 +46,8 @@ impl HeartbeatThread {
         let detector =
             FailureDetector::new(transport.map_or(0, HeartbeatTransport::boot_id), timeout, clock.now());
         let heartbeat_thread = Arc::new(Self { registry: Registry::new(detector), clock, _alive: alive });
-        let (own, transport) = (Arc::downgrade(&heartbeat_thread), transport.cloned());
+        let own = Arc::downgrade(&heartbeat_thread);
+        let transport = transport.cloned();
         if let Some(transport) = &transport {
             transport.receive_server_heartbeats(Arc::new(Weak::clone(&own)));
         }

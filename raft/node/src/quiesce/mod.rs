@@ -151,7 +151,8 @@ impl FailureDetector {
         // elected other leaders.
         let was_suspended = now.saturating_sub(self.now) >= self.timeout;
         self.now = now;
-        let (boot_id, timeout) = (self.boot_id, self.timeout);
+        let boot_id = self.boot_id;
+        let timeout = self.timeout;
         let mut dead = Vec::new();
         let mut heartbeats = Vec::with_capacity(self.servers.len());
         for (id, server) in &mut self.servers {
@@ -160,7 +161,9 @@ impl FailureDetector {
             }
             heartbeats.push((*id, server.next_heartbeat(boot_id)));
         }
-        dead.into_iter().for_each(|server| self.wake_dependents(server, signals));
+        for server in dead {
+            self.wake_dependents(server, signals);
+        }
         debug_assert!(self.timers.len() <= self.groups.len(), "a group has at most one timer");
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
             signals.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
@@ -208,7 +211,9 @@ impl FailureDetector {
         }
         if may_quiesce {
             let members: Box<[NodeId]> = members.iter().map(|(member, _)| *member).collect();
-            members.iter().for_each(|member| self.server(*member).announce_quiesced(notice));
+            for member in members.iter() {
+                self.server(*member).announce_quiesced(notice);
+            }
             let wake_at = wake_after.map(|after| self.now.saturating_add(after));
             self.timers.extend(wake_at.map(|wake_at| (wake_at, notice.group)));
             self.groups.entry(notice.group).or_default().quiesced =
@@ -240,7 +245,9 @@ impl FailureDetector {
         members: impl Iterator<Item = NodeId>,
     ) -> SilenceAction {
         let Some(leader) = leader else {
-            members.for_each(|member| self.server(member).announce_awake(group));
+            for member in members {
+                self.server(member).announce_awake(group);
+            }
             return SilenceAction::Wait;
         };
         if at.is_some_and(|(term, last)| {
@@ -264,7 +271,9 @@ impl FailureDetector {
             if let Some(wake_at) = wake_at {
                 self.timers.remove(&(wake_at, group));
             }
-            members.iter().for_each(|member| self.server(*member).announce_awake(group));
+            for member in members.iter() {
+                self.server(*member).announce_awake(group);
+            }
         }
     }
 

@@ -79,18 +79,21 @@ impl Quiescence {
         now: Duration,
         is_needed: bool,
     ) -> bool {
-        let (must_wake, may_quiesce) =
-            (std::mem::take(&mut self.must_wake), std::mem::take(&mut self.may_quiesce));
+        let must_wake = std::mem::take(&mut self.must_wake);
+        let may_quiesce = std::mem::take(&mut self.may_quiesce);
         let Some(registration) = &self.registration else { return false };
-        let (raw, was_quiesced) = (&driver.raw, self.is_quiesced());
+        let raw = &driver.raw;
+        let was_quiesced = self.is_quiesced();
         // The whole log of an idle node is committed.
-        let (term, last) = (raw.hard_state().term, raw.hard_state().commit);
+        let term = raw.hard_state().term;
+        let last = raw.hard_state().commit;
         let is_idle = || !is_needed && driver.is_idle();
         if let Some(position) = self.quiesced_at {
             if !must_wake && !may_quiesce && position == (term, last) && is_idle() {
                 return false;
             }
-            (self.quiesced_at, self.quiet_ticks) = (None, 0);
+            self.quiesced_at = None;
+            self.quiet_ticks = 0;
             registration.ask(|group, detector| detector.wake_up(group));
         }
         self.quiet_ticks += u64::from(is_tick);
@@ -106,7 +109,8 @@ impl Quiescence {
                         .may_follower_quiesce(group.server_of(*leader), QuiesceNotice { group, term, last })
                 })
             };
-            raw.leader().filter(|_| is_idle()).filter(may_follow).map(|_| SilenceAction::Quiesce)
+            let leader = raw.leader()?;
+            (is_idle() && may_follow(&leader)).then_some(SilenceAction::Quiesce)
         } else if is_tick
             && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
         {
@@ -160,7 +164,8 @@ impl Quiescence {
 
 /// Asks the failure detector whether an idle leader may quiesce. If so, its followers are told.
 fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, last: LogIndex) -> bool {
-    let (raw, is_silent) = (&driver.raw, |node| driver.contacts.is_silent(node, &driver.context));
+    let raw = &driver.raw;
+    let is_silent = |node| driver.contacts.is_silent(node, &driver.context);
     registration.ask(|group, detector| {
         // A learner that starts late knows only the initial members, so it may be unable to wake this leader.
         let mut silent = raw.membership().learners.iter().filter(|node| is_silent(**node));

@@ -73,7 +73,8 @@ impl Peer {
     /// alive before, or because a server heartbeat was lost.
     pub(super) fn receive(&mut self, heartbeat: &ServerHeartbeat, now: Duration) -> bool {
         let was_alive = self.is_alive();
-        let (boot_id, number) = (heartbeat.boot_id, heartbeat.number);
+        let boot_id = heartbeat.boot_id;
+        let number = heartbeat.number;
         let before = self.heard.replace((boot_id, number));
         let has_heard_all = number.checked_sub(1).is_some_and(|previous| before == Some((boot_id, previous)));
         self.liveness = Liveness::Alive(now);

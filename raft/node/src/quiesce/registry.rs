@@ -38,7 +38,9 @@ impl Registry {
         if !signals.is_empty() {
             let nodes = self.nodes.lock();
             for (group, signal) in signals {
-                nodes.get(&group).into_iter().for_each(|node| node(signal));
+                if let Some(node) = nodes.get(&group) {
+                    node(signal);
+                }
             }
         }
         result

@@ -17,7 +17,9 @@ impl fmt::Display for NodeStatus {
             // The node's information about the other members is out of date.
             return write!(f, "{} {reason}", core.id);
         }
-        let (last, committed, applied) = (core.last_index, core.hard_state.commit, self.applied());
+        let last = core.last_index;
+        let committed = core.hard_state.commit;
+        let applied = self.applied();
         let quiesced = if self.is_quiesced { ", quiesced" } else { "" };
         write!(f, "{} ({}, term {}{quiesced}): ", core.id, core.role, core.hard_state.term)?;
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
@@ -62,7 +64,8 @@ impl NodeStatus {
 
     /// Returns the role of a member, or of this node.
     pub fn role_of(&self, member: NodeId) -> ReplicaRole {
-        let (core, is_own) = (&self.core, member == self.core.id);
+        let core = &self.core;
+        let is_own = member == self.core.id;
         match member {
             _ if is_own && self.stopped.is_some() => ReplicaRole::Stopped,
             _ if is_own && matches!(core.role, StateRole::Candidate | StateRole::PreCandidate) => {

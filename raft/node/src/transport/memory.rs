@@ -158,13 +158,15 @@ impl Hub {
         let to = envelope.to;
         let is_cut = self.cuts.contains(&(from, to));
         let is_snapshot = matches!(envelope.message, Message::SnapshotRequest { .. });
-        let receiver = self.nodes.get(&to).filter(|_| !is_cut);
+        let receiver = if is_cut { None } else { self.nodes.get(&to) };
         if let Some(inbox) = receiver {
             inbox.deliver(envelope);
         }
         // The leader sends no appends to this node until it knows whether the snapshot has arrived, so report that.
         // Other messages need no report.
-        if let Some(sender) = self.nodes.get(&from).filter(|_| is_snapshot) {
+        if let Some(sender) = self.nodes.get(&from)
+            && is_snapshot
+        {
             let status = if receiver.is_some() { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             sender.report_snapshot(to, status);
         }

@@ -89,7 +89,9 @@ fn run(tasks: &Receiver<Vec<Arc<WriteTask>>>, pool: &Arc<BlockingPool>, metrics:
             }
             stays
         });
-        round.into_iter().for_each(|task| task.sync(begin, metrics));
+        for task in round {
+            task.sync(begin, metrics);
+        }
     }
 }
 

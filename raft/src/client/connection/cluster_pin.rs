@@ -83,7 +83,7 @@ impl ClusterPin {
                     }
                     self.generation.fetch_add(1, Ordering::Release);
                 }
-                *id = Some(found).filter(|_| self.learns_id);
+                *id = self.learns_id.then_some(found);
             }
             return Ok((connection, self.generation()));
         }

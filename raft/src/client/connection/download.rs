@@ -33,7 +33,8 @@ impl Download {
     pub(super) fn begin(address: &str, connection: ServerConnection, request: &Request) -> io::Result<Self> {
         let ServerConnection { reading, mut writing, socket, max_request_bytes, .. } = connection;
         writing.send_frame(Kind::Request, &protocol::encode(0, request))?;
-        let (frames, socket) = (FrameReader::new(reading, max_request_bytes), Arc::new(socket));
+        let frames = FrameReader::new(reading, max_request_bytes);
+        let socket = Arc::new(socket);
         Ok(Self { address: address.to_owned(), frames, socket, chunk: Bytes::new(), is_complete: false })
     }
 

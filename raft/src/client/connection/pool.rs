@@ -135,13 +135,26 @@ impl ConnectionPool {
         pin: Arc<ClusterPin>,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        let (is_closed, members, downloads) = Default::default();
-        Self::with(Arc::new(Dialer { tcp, pin, is_closed, members, downloads }), Arc::new(seeds))
+        Self::with(
+            Arc::new(Dialer {
+                tcp,
+                pin,
+                is_closed: AtomicBool::default(),
+                members: Mutex::default(),
+                downloads: Mutex::default(),
+            }),
+            Arc::new(seeds),
+        )
     }
 
     fn with(dialer: Arc<Dialer>, seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>) -> Arc<Self> {
-        let (for_groups, for_forwarding) = Default::default();
-        Arc::new(Self { dialer, seeds, connections: Mutex::default(), for_groups, for_forwarding })
+        Arc::new(Self {
+            dialer,
+            seeds,
+            connections: Mutex::default(),
+            for_groups: OnceLock::new(),
+            for_forwarding: OnceLock::new(),
+        })
     }
 
     /// Returns a pool with further connections to the same servers, for the commands and reads that a server sends to others.
@@ -175,7 +188,8 @@ impl ConnectionPool {
 
     fn connection(&self, address: &str, node: Option<ServerId>) -> Arc<Connection> {
         let new = || {
-            let (address, dialer) = (address.to_owned(), Arc::clone(&self.dialer));
+            let address = address.to_owned();
+            let dialer = Arc::clone(&self.dialer);
             Arc::new(Connection { address, node, dialer, next_id: 0.into(), state: Mutex::default() })
         };
         Arc::clone(self.connections.lock().entry((address.to_owned(), node)).or_insert_with(new))
@@ -208,12 +222,18 @@ impl ConnectionPool {
     /// Closes all connections, and opens no more.
     pub(crate) fn close(&self) {
         self.dialer.is_closed.store(true, Ordering::SeqCst);
-        self.dialer.downloads.lock().iter().filter_map(Weak::upgrade).for_each(|socket| socket.shut());
+        for socket in self.dialer.downloads.lock().iter().filter_map(Weak::upgrade) {
+            socket.shut();
+        }
         let connections: Vec<_> = self.connections.lock().values().cloned().collect();
         for connection in connections {
-            connection.state.lock().stream.iter().for_each(|stream| stream.close());
+            if let Some(stream) = &connection.state.lock().stream {
+                stream.close();
+            }
         }
-        self.for_groups.get().into_iter().chain(self.for_forwarding.get()).for_each(|pool| pool.close());
+        for pool in self.for_groups.get().into_iter().chain(self.for_forwarding.get()) {
+            pool.close();
+        }
     }
 }
 
@@ -337,7 +357,9 @@ impl Connection {
         if dialer.is_closed.load(Ordering::SeqCst) {
             stream.close();
         }
-        before.queue.into_iter().for_each(|outgoing| stream.send(outgoing));
+        for outgoing in before.queue {
+            stream.send(outgoing);
+        }
 
         // Keep only a weak reference, so that this thread does not keep the client alive.
         let connection = Arc::downgrade(&self);
@@ -359,18 +381,23 @@ impl Connection {
             _ => CallError::unreachable(),
         };
         let mut state = self.state.lock();
-        (state.is_connecting, state.error) = (false, error.map(Arc::new));
+        state.is_connecting = false;
+        state.error = error.map(Arc::new);
         let queue = mem::take(&mut state.queue);
         // Complete the requests without holding the lock, because callbacks may send new ones.
         drop(state);
-        queue.into_iter().for_each(|outgoing| outgoing.refuse(reason.clone()));
+        for outgoing in queue {
+            outgoing.refuse(reason.clone());
+        }
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
         // Close the stream only after the responses to the requests that were already sent.
-        self.state.get_mut().stream.iter().for_each(|stream| stream.retire());
+        if let Some(stream) = &self.state.get_mut().stream {
+            stream.retire();
+        }
     }
 }
 

@@ -113,7 +113,9 @@ impl Router {
         state.leader_waiters.push(completion);
         let candidates = self.candidates(&state);
         drop(state);
-        candidates.iter().for_each(|address| self.probe(address, Probe::AwaitLeader));
+        for address in candidates.iter() {
+            self.probe(address, Probe::AwaitLeader);
+        }
         ticket
     }
 
@@ -154,7 +156,8 @@ impl Router {
             skipped.iter().all(|(tried, _)| *tried != connection.address),
             "each server is tried once"
         );
-        let (number, now) = (state.next_number, Instant::now());
+        let number = state.next_number;
+        let now = Instant::now();
         state.next_number += 1;
         let is_command = matches!(request.for_group(), Some(GroupRequest::Propose(_)));
         let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
@@ -177,7 +180,9 @@ impl Router {
         if starts_timer {
             self.start_stall_timer();
         }
-        let (router, source, again) = (Arc::clone(self), Arc::clone(&connection), request.clone());
+        let router = Arc::clone(self);
+        let source = Arc::clone(&connection);
+        let again = request.clone();
         let on_outcome = move |outcome: RpcResult| {
             let mut state = router.state.lock();
             // The request may have been moved to another server meanwhile. Its response still shows that this one works.
@@ -213,7 +218,9 @@ impl Router {
 
     /// Returns the addresses of all servers that are known, in the order of preference.
     fn candidates(&self, state: &RouterState) -> Vec<String> {
-        let (replicas, members, seeds) = (state.replicas.clone(), self.pool.members(), self.pool.seeds());
+        let replicas = state.replicas.clone();
+        let members = self.pool.members();
+        let seeds = self.pool.seeds();
         let lists = match self.preference {
             Preference::Leader => [replicas, members, seeds],
             Preference::First => [seeds, replicas, members],
@@ -230,7 +237,8 @@ impl Router {
     fn check_stalls(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         state.has_timer = !state.in_flight.is_empty();
-        let (stalled, has_timer) = (state.stalled(), state.has_timer);
+        let stalled = state.stalled();
+        let has_timer = state.has_timer;
         let mut others = if stalled.is_empty() { Vec::new() } else { self.candidates(&state) };
         drop(state);
         others.retain(|address| stalled.iter().all(|stalled| stalled.address != *address));
@@ -243,7 +251,8 @@ impl Router {
 
     /// [Checks](Self::check_stalls) this router at intervals, while it has requests in flight.
     fn start_stall_timer(self: &Arc<Self>) {
-        let (router, started) = (Arc::downgrade(self), Instant::now());
+        let router = Arc::downgrade(self);
+        let started = Instant::now();
         wake_after(CHECK_INTERVAL, move || {
             let Some(router) = router.upgrade() else { return };
             if started.elapsed() < CHECK_INTERVAL {
@@ -260,8 +269,10 @@ impl Router {
         if address.is_empty() || !self.state.lock().probing.insert((probe, address.to_owned())) {
             return;
         }
-        let (router, connection) = (Arc::clone(self), self.pool.to(address));
-        let (source, group) = (Arc::clone(&connection), self.target.id());
+        let router = Arc::clone(self);
+        let connection = self.pool.to(address);
+        let source = Arc::clone(&connection);
+        let group = self.target.id();
         let on_outcome = move |outcome: RpcResult| {
             let mut state = router.state.lock();
             state.probing.remove(&(probe, source.address.clone()));
@@ -279,7 +290,11 @@ impl Router {
                 router.on_topology(&source, topology, group == router.target.id());
             }
             // A waiter that is dropped finishes its pause, and asks again after its next attempt.
-            waiters.into_iter().filter(|_| leads).for_each(|waiter| waiter.complete(Outcome::Applied(())));
+            if leads {
+                for waiter in waiters {
+                    waiter.complete(Outcome::Applied(()));
+                }
+            }
         };
         let request = match probe {
             Probe::AtOnce => GroupRequest::Topology,
@@ -309,7 +324,9 @@ impl Router {
         };
         let stalled = state.stalled().into_iter().filter(|other| !Arc::ptr_eq(other, source));
         let (lost, slow): (Vec<_>, Vec<_>) = stalled.partition(is_lost);
-        lost.iter().for_each(|lost| state.errors.record(&lost.address, lost.last_error().to_string()));
+        for lost in lost.iter() {
+            state.errors.record(&lost.address, lost.last_error().to_string());
+        }
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
         // cannot reach.
         // A server without a replica knows no leader, but finds it when it forwards a command. That is of no use while the
@@ -320,8 +337,8 @@ impl Router {
         let is_rerouted =
             follows && !leads && known_leader.is_some_and(|leader| state.should_reroute(source, leader));
         if is_rerouted {
-            (state.reroutes, state.avoided) =
-                (state.reroutes + 1, state.current.as_ref().map(|slow| slow.address.clone()));
+            state.reroutes = state.reroutes + 1;
+            state.avoided = state.current.as_ref().map(|slow| slow.address.clone());
         }
         let takes_commands = (follows && leads) || is_rerouted;
         if takes_commands
@@ -337,9 +354,10 @@ impl Router {
         });
         let mut better = Vec::new();
         if state.is_current(source) {
-            (state.is_forwarded, state.is_leader) = (!has_replica, leads);
+            state.is_forwarded = !has_replica;
+            state.is_leader = leads;
             better = if has_replica {
-                Vec::from_iter(leader.filter(|_| follows && !leads))
+                if follows && !leads { Vec::from_iter(leader) } else { Vec::new() }
             } else {
                 self.candidates(&state)
             };
@@ -348,10 +366,9 @@ impl Router {
         for request in moved {
             (request.on_response)(Err(CallError::UNDECIDED));
         }
-        better
-            .iter()
-            .filter(|address| **address != source.address)
-            .for_each(|address| self.probe(address, Probe::AtOnce));
+        for address in better.iter().filter(|address| **address != source.address) {
+            self.probe(address, Probe::AtOnce);
+        }
     }
 }
 
@@ -437,8 +454,10 @@ impl RouterState {
 
     fn switch_to(&mut self, connection: Option<&Arc<Connection>>) {
         if connection.is_none_or(|connection| !self.is_current(connection)) {
-            (self.current, self.responded_at) = (connection.cloned(), None);
-            (self.is_forwarded, self.is_leader) = (false, false);
+            self.current = connection.cloned();
+            self.responded_at = None;
+            self.is_forwarded = false;
+            self.is_leader = false;
         }
     }
 
@@ -478,7 +497,8 @@ impl RouterState {
 
     /// Returns the connections on which responses are overdue.
     fn stalled(&self) -> Vec<Arc<Connection>> {
-        let (now, mut stalled) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut stalled = Vec::new();
         let is_busy = self.responded_at.is_some_and(|responded_at| now < responded_at + CHECK_INTERVAL);
         for InFlight { connection, expected_at, .. } in self.in_flight.values() {
             let is_overdue =

@@ -148,7 +148,9 @@ impl Stream {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
         // No timeout is necessary, because the stream checks whether the server is alive.
         let _limit = socket.set_read_timeout(None);
-        let (writing, requests, writer) = (Mutex::new(writing), Mutex::default(), OnceLock::new());
+        let writing = Mutex::new(writing);
+        let requests = Mutex::default();
+        let writer = OnceLock::new();
         (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
@@ -159,7 +161,8 @@ impl Stream {
 
     /// Sends a request. Does not block.
     pub(super) fn send(self: &Arc<Self>, outgoing: Outgoing) {
-        let (size, max) = (outgoing.frame.len() - frame::HEADER_LENGTH, self.max_request_bytes);
+        let size = outgoing.frame.len() - frame::HEADER_LENGTH;
+        let max = self.max_request_bytes;
         if size > max {
             return outgoing.refuse(CallError::refused(RefusalReason::TooLarge { size, max }));
         }
@@ -203,7 +206,9 @@ impl Stream {
         let write = move || {
             // After the stream was dropped, the channel is closed and this loop ends.
             for () in wakeups.iter() {
-                stream.upgrade().iter().for_each(|stream| while stream.write_batch() {});
+                if let Some(stream) = stream.upgrade() {
+                    while stream.write_batch() {}
+                }
             }
         };
         let _started = thread::spawn("quorate-client-writer", write);
@@ -236,7 +241,8 @@ impl Stream {
 
     /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
     pub(super) fn receive(&self, reading: ReadHalf, on_members: impl Fn(Vec<String>)) {
-        let (mut frames, mut partial) = (FrameReader::new(reading, self.max_request_bytes), Replies::new());
+        let mut frames = FrameReader::new(reading, self.max_request_bytes);
+        let mut partial = Replies::new();
         // A caller that has seen the restored cluster must not get a response of the old one afterwards.
         while let Ok(frame) = frames.read_next()
             && !self.is_outdated()
@@ -244,7 +250,7 @@ impl Stream {
             if frame.kind == Kind::Pong {
                 continue;
             }
-            let response = protocol::decode(&frame.body).filter(|_| frame.kind == Kind::Response);
+            let response = if frame.kind == Kind::Response { protocol::decode(&frame.body) } else { None };
             let Some((id, Some(mut response))) = response else { break };
             match &mut response {
                 Response::Members(members) => {
@@ -280,7 +286,9 @@ impl Stream {
         for caller in sent.into_values() {
             (caller.on_response)(Err(CallError::UNANSWERED));
         }
-        unsent.into_iter().for_each(|outgoing| outgoing.refuse(CallError::unreachable()));
+        for outgoing in unsent {
+            outgoing.refuse(CallError::unreachable());
+        }
     }
 
     /// Returns whether the server has been silent for longer than the interval of its pongs explains.
@@ -362,7 +370,8 @@ impl Requests {
         let caller = self.sent.remove(&id)?;
         self.sent_bytes -= caller.bytes;
         self.sent_watches -= usize::from(caller.is_watch);
-        (self.responded_at, self.is_delivering) = (Some(Instant::now()), true);
+        self.responded_at = Some(Instant::now());
+        self.is_delivering = true;
         Some(caller)
     }
 }

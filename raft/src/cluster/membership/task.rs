@@ -201,7 +201,9 @@ impl<'a> MembershipTask<'a> {
                 match probed {
                     Ok((node, has_caught_up)) => {
                         observed.running.insert(node);
-                        observed.caught_up.extend(has_caught_up.then_some(node));
+                        if has_caught_up {
+                            observed.caught_up.insert(node);
+                        }
                     }
                     Err(problem) => problems.push(problem),
                 }

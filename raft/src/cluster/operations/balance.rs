@@ -17,7 +17,9 @@ pub(super) struct LedGroup {
 /// repeated until no group moves. So two servers that share a group end up with about the same number.
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
-    groups.iter().for_each(|led| *counts.entry(led.leader).or_default() += 1);
+    for led in groups.iter() {
+        *counts.entry(led.leader).or_default() += 1;
+    }
     let mut leaders = groups.iter().map(|led| led.leader).collect::<Vec<_>>();
     let mut has_moved = true;
     while mem::take(&mut has_moved) {
@@ -27,7 +29,8 @@ pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
             if let Some(least) = least.filter(|least| count(least) + 2 <= count(leader)) {
                 counts.entry(*leader).and_modify(|count| *count -= 1);
                 *counts.entry(least).or_default() += 1;
-                (*leader, has_moved) = (least, true);
+                *leader = least;
+                has_moved = true;
             }
         }
     }

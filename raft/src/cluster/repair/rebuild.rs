@@ -103,7 +103,7 @@ impl Rebuilder {
         let failed = |reason: &str| {
             AdminError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
         };
-        let replica = self.replicas.running(group).filter(|_| group != GroupId::METADATA);
+        let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
         self.check_rebuild(&replica, from).map_err(|reason| failed(&reason))?;
         blocked_on.set(format!("{server} receives the state of {from}"));

@@ -65,11 +65,10 @@ impl RepairSource {
         last: u64,
         max_bytes: usize,
     ) -> Result<Vec<Bytes>, StorageError> {
-        let reader = self
-            .log()?
-            .reader(group)?
-            .filter(|_| first <= last)
-            .ok_or(StorageError::Unavailable(LogIndex(first)))?;
+        let reader = match self.log()?.reader(group)? {
+            Some(reader) if first <= last => reader,
+            _ => return Err(StorageError::Unavailable(LogIndex(first))),
+        };
         let entries = reader.entries(LogIndex(first), LogIndex(last), RESPONSE_BYTES.min(max_bytes / 2))?;
         Ok(entries.iter().map(wire::encode_entry).collect())
     }

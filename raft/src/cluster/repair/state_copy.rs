@@ -37,7 +37,8 @@ pub(super) fn fetch(
     is_chosen: bool,
 ) -> io::Result<Export> {
     let mut download = connection.download(&PeerRequest::State { group, at_least, is_chosen }.into())?;
-    let (mut length, mut header) = ([0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut header = Vec::new();
     download.read_exact(&mut length)?;
     download.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut header)?;
     let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;

@@ -229,7 +229,10 @@ impl Bootstrap {
         let is_certain = !self.is_created
             && self.foreign.is_none()
             && self.others().all(|other| self.given_up_too.contains(other));
-        let (address, conflict) = self.given_up_on.clone().filter(|_| is_certain)?;
+        if !is_certain {
+            return None;
+        }
+        let (address, conflict) = self.given_up_on.clone()?;
         Some(ServerError::Refused(match conflict {
             Conflict::Emptied => format!(
                 "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: stop \

@@ -136,7 +136,9 @@ impl Join<'_> {
                     // This server fails only after it has told the others that it has given up, so that they fail too.
                     let had_given_up = bootstrap.has_given_up();
                     self.exchange_states(&mut bootstrap, &mut wait)?;
-                    if let Some(error) = bootstrap.failure().filter(|_| had_given_up) {
+                    if let Some(error) = bootstrap.failure()
+                        && had_given_up
+                    {
                         return Err(error);
                     }
                     if bootstrap.step() == Step::Ask {
@@ -153,7 +155,8 @@ impl Join<'_> {
 
     /// Exchanges states with the servers about which this one does not know enough yet.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap, wait: &mut Wait) -> Result<(), ServerError> {
-        let (from, state) = (self.own.address.clone(), bootstrap.state());
+        let from = self.own.address.clone();
+        let state = bootstrap.state();
         let request = rpc::Bootstrap(from, state).into();
         let pending: Vec<_> = bootstrap.pending().cloned().collect();
         let mut received = Vec::new();
@@ -184,8 +187,10 @@ impl Join<'_> {
     /// lost its data, and must not create a second cluster beside the old one. The list of initial members does not
     /// prevent that, because it may contain none of the remaining members.
     fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), ServerError> {
-        let claimed_by = self.port.and_then(TcpTransport::claimed_by);
-        match claimed_by.filter(|_| !matches!(bootstrap.step(), Step::Join(_))) {
+        if matches!(bootstrap.step(), Step::Join(_)) {
+            return Ok(());
+        }
+        match self.port.and_then(TcpTransport::claimed_by) {
             // If it is the cluster that is being created, its other servers have already started.
             Some(cluster) if bootstrap.prepared_cluster() != Some(cluster) => {
                 Err(ServerError::Refused(format!(

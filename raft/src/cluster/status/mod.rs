@@ -154,7 +154,9 @@ impl Reporter {
     pub(crate) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
         let core = &node.core;
         let mut members = node.members();
-        members.iter_mut().for_each(|member| member.id = server_of(member.id));
+        for member in members.iter_mut() {
+            member.id = server_of(member.id);
+        }
         ReplicaStatus {
             server: self.metadata.server.node_id(),
             role: node.role_of(core.id),
@@ -217,7 +219,9 @@ impl Reporter {
     /// Returns the voters of all groups, and the servers that are unhealthy in all of them.
     fn quorums(&self, main: &NodeStatus, mut unhealthy: UnhealthyServers) -> (Vec<Quorum>, Vec<NodeId>) {
         let mut counts = BTreeMap::<NodeId, usize>::new();
-        unhealthy.in_groups.values().flatten().for_each(|server| *counts.entry(*server).or_default() += 1);
+        for server in unhealthy.in_groups.values().flatten() {
+            *counts.entry(*server).or_default() += 1;
+        }
         counts.retain(|_, count| *count > UNHEALTHY_GROUPS_MAX);
         let everywhere: BTreeSet<_> = counts
             .into_keys()

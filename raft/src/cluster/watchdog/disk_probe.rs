@@ -74,7 +74,9 @@ impl DiskProbe {
                 let text = error.to_string();
                 // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
                 let reason = error.into();
-                self.replicas.all().iter().for_each(|replica| replica.node.fail(Clone::clone(&reason)));
+                for replica in self.replicas.all().iter() {
+                    replica.node.fail(Clone::clone(&reason));
+                }
                 Some(text)
             }
         };
@@ -82,7 +84,8 @@ impl DiskProbe {
             self.measure();
         }
         let mut status = self.status.lock();
-        (status.running, status.error) = (None, error);
+        status.running = None;
+        status.error = error;
         PROBE_INTERVAL
     }
 

@@ -289,9 +289,10 @@ impl Check<'_> {
         }
         let leads = self.watchdog.metadata.replica.leads();
         let metadata = self.watchdog.metadata.snapshot();
-        let mut leaving = metadata.members.in_state(MemberState::Leaving).filter(|_| leads);
-        if let Some((server, reason)) =
-            leaving.find_map(|server| Some((server, metadata.groups.removal_blocker(server)?)))
+        let mut leaving = metadata.members.in_state(MemberState::Leaving);
+        if leads
+            && let Some((server, reason)) =
+                leaving.find_map(|server| Some((server, metadata.groups.removal_blocker(server)?)))
         {
             let message = format!("the cluster cannot remove {server} yet: {reason}");
             self.found.push((self.watchdog.conditions.clone(), Kind::RemovalDelayed, message));
@@ -338,9 +339,10 @@ impl Check<'_> {
         }
         let without_tick =
             monitor.ticks.observe((!status.is_quiesced).then_some(status.counters.ticks), self.time);
-        let stall = in_call
-            .or(without_tick)
-            .map(|lasted| (call.filter(|_| in_call.is_some()).map(|(call, _)| call), lasted));
+        let stall = match in_call {
+            Some(lasted) => Some((call.map(|(call, _)| call), lasted)),
+            None => without_tick.map(|lasted| (None, lasted)),
+        };
         // The status of a replica that does not run says nothing about its followers.
         let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);
         // A replica also falls behind while it does not run.

@@ -54,7 +54,9 @@ impl Placement {
     /// servers later.
     pub(super) fn new(name: String, on: &[ServerId], epoch: u64) -> Self {
         let mut placement = Self { name, epoch, version: 1, is_converged: true, ..Self::default() };
-        on.iter().for_each(|server| placement.add_voter(*server));
+        for server in on.iter() {
+            placement.add_voter(*server);
+        }
         placement.replica_count =
             u32::try_from(placement.members.len()).ok().filter(|replica_count| *replica_count > 0);
         placement
@@ -175,7 +177,9 @@ impl Placement {
         if !self.has_learner_on(server) {
             let is_demoted = self.may_vote_on(server);
             let node = self.take_replica(server);
-            self.demoted.extend(is_demoted.then_some(node));
+            if is_demoted {
+                self.demoted.push(node);
+            }
             self.learners.push(node);
             self.learners.sort_unstable();
         }
@@ -222,7 +226,8 @@ impl Placement {
     }
 
     fn mark_converging(&mut self) {
-        (self.generation, self.is_converged) = (self.generation + 1, false);
+        self.generation = self.generation + 1;
+        self.is_converged = false;
     }
 
     pub(super) fn skip(&mut self, skip: &Skip) {

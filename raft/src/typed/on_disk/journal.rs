@@ -27,7 +27,8 @@ pub(super) struct Journal {
 impl Journal {
     /// Returns the journal of `state`, and the metadata in it.
     pub(super) fn read(state: &impl OnDiskStateMachine) -> Result<(Self, Vec<Vec<u8>>), DatabaseError> {
-        let (mut journal, mut records) = (Self::replacing(state)?, Vec::new());
+        let mut journal = Self::replacing(state)?;
+        let mut records = Vec::new();
         while let Some(value) = state.metadata(journal.length)? {
             let (generation, metadata) = split(&value)?;
             if generation != journal.generation {
@@ -59,7 +60,8 @@ impl Journal {
     ) -> Result<Commit<D::Reply>, DatabaseError> {
         let mut next = *self;
         if self.is_full() {
-            (next.generation, next.length) = (self.generation.wrapping_add(1), 0);
+            next.generation = self.generation.wrapping_add(1);
+            next.length = 0;
         }
         let commit = state.commit(next.length, &[&next.generation.to_le_bytes(), metadata].concat())?;
         if matches!(commit, Commit::Done) {

@@ -153,7 +153,8 @@ fn check_name(name: &str) -> io::Result<()> {
 
 /// Calls `copy` with a buffer for each piece of a file of `size` bytes, and with the offset of that piece.
 fn for_each_piece(size: u64, mut copy: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
-    let (mut buffer, mut offset) = (vec![0; PIECE_BYTES], 0);
+    let mut buffer = vec![0; PIECE_BYTES];
+    let mut offset = 0;
     while offset < size {
         let bytes = usize::try_from(size - offset).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
         copy(&mut buffer[..bytes], offset)?;

@@ -138,7 +138,8 @@ impl Raft {
     /// The first entry of the term is committed, so reads that have waited for it can begin.
     pub(crate) fn begin_early_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (first, committed) = (leader.first_of_term, self.log.committed());
+        let first = leader.first_of_term;
+        let committed = self.log.committed();
         debug_assert!(committed >= first, "reads begin before {first} is committed, and only {committed} is");
         if leader.reads.has_early() {
             for asked in leader.reads.take_early() {
@@ -152,7 +153,8 @@ impl Raft {
     /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its reads
     /// would wait for ever.
     pub(crate) fn tick_reads(&mut self) {
-        let (now, timeout) = (self.now, self.config.election_ticks.saturating_mul(READ_TIMEOUT));
+        let now = self.now;
+        let timeout = self.config.election_ticks.saturating_mul(READ_TIMEOUT);
         self.reads.tick(now, timeout);
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
@@ -178,7 +180,8 @@ impl Raft {
     /// leader when the round began, so no other leader can have committed anything before that.
     pub(crate) fn finish_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        let (id, round) = (self.id, leader.reads.round());
+        let id = self.id;
+        let round = leader.reads.round();
         if !leader.reads.awaits_answers() {
             return;
         }

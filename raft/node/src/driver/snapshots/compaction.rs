@@ -126,7 +126,9 @@ impl Compaction {
 
     /// Handles a snapshot from the leader, which replaces the log up to `last`.
     pub(crate) fn on_snapshot_from_leader(&mut self, last: LogIndex) {
-        (self.snapshot_index, self.failures, self.retry_in) = (last, 0, None);
+        self.snapshot_index = last;
+        self.failures = 0;
+        self.retry_in = None;
         self.points.clear();
         self.add_point(last);
         self.apply_time = Duration::ZERO;
@@ -317,7 +319,8 @@ impl Compaction {
         self.on_ended();
         // A newer snapshot from the leader may have arrived while the writer installed this one.
         self.snapshot_index = self.snapshot_index.max(last);
-        (self.failures, self.retry_in) = (0, None);
+        self.failures = 0;
+        self.retry_in = None;
     }
 }
 

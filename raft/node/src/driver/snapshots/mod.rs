@@ -132,7 +132,9 @@ impl Snapshots {
         self.compaction.is_urgent |= !self.requests.is_empty();
         // Changes of membership are applied when their entries are given to the applier. So this is the membership as
         // of entry `last`.
-        let (last, membership, logger) = (dispatch.last, raw.membership(), context.logger());
+        let last = dispatch.last;
+        let membership = raw.membership();
+        let logger = context.logger();
         let saver = if self.compaction.take_due(last.index, dispatch.applied) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
             Some(Arc::clone(&self.saver))
@@ -197,7 +199,9 @@ impl Snapshots {
             Ok(snapshot) => snapshot,
             Err(error) => return self.on_failed(&error, dispatch, context),
         };
-        let (last, bytes, options) = (snapshot.last, snapshot.data.size(), &context.options);
+        let last = snapshot.last;
+        let bytes = snapshot.data.size();
+        let options = &context.options;
         if made.is_copy {
             self.compaction.on_ended();
             return self.copies.put(snapshot);

@@ -57,7 +57,9 @@ impl StreamedSnapshots {
 
     pub(crate) fn on_tick(&self) {
         let mut state = self.0.lock();
-        state.ready.iter_mut().for_each(|ready| ready.1 += 1);
+        if let Some(ready) = &mut state.ready {
+            ready.1 += 1;
+        }
         state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
@@ -181,7 +183,9 @@ impl Write for Measured {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         self.kept.take_if(|kept| kept.len() + bytes.len() > IN_MEMORY_MAX);
-        self.kept.iter_mut().for_each(|kept| kept.extend_from_slice(bytes));
+        if let Some(kept) = &mut self.kept {
+            kept.extend_from_slice(bytes);
+        }
         Ok(bytes.len())
     }
 
@@ -203,7 +207,8 @@ impl SnapshotSource for Streamed {
     }
 
     fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        let ((writer, reader), write) = (pipe(), Arc::clone(&self.write));
+        let (writer, reader) = pipe();
+        let write = Arc::clone(&self.write);
         let run = move || {
             let mut output = BufWriter::with_capacity(PIECE_BYTES, writer);
             let written = write.lock()(&mut output).and_then(|()| output.flush());

@@ -69,7 +69,8 @@ pub fn connect_to_server(
         return Err(explain_refusal(code, hello.own.cluster, server.cluster));
     }
     let Connection { reading, writing } = connection.blocking(timeout)?;
-    let (cluster, node) = (Some(server.cluster).filter(|cluster| *cluster != 0), server.node);
+    let cluster = Some(server.cluster).filter(|cluster| *cluster != 0);
+    let node = server.node;
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }
 

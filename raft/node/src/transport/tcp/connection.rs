@@ -91,7 +91,8 @@ impl Connection {
 
     /// Ends the handshake. From now on, a read or a write fails if the other side does nothing for `idle`.
     pub(super) fn blocking(mut self, idle: Duration) -> io::Result<Self> {
-        (self.reading.socket.deadline, self.writing.socket.deadline) = (None, None);
+        self.reading.socket.deadline = None;
+        self.writing.socket.deadline = None;
         self.reading.socket().set_read_timeout(Some(idle))?;
         self.reading.socket().set_write_timeout(Some(idle))?;
         Ok(self)
@@ -99,7 +100,8 @@ impl Connection {
 
     /// Ends the handshake. From now on, no read or write waits.
     pub(super) fn nonblocking(mut self) -> io::Result<Self> {
-        (self.reading.socket.deadline, self.writing.socket.deadline) = (None, None);
+        self.reading.socket.deadline = None;
+        self.writing.socket.deadline = None;
         self.reading.socket().set_nonblocking(true)?;
         Ok(self)
     }

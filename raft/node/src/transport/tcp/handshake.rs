@@ -61,7 +61,8 @@ pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Op
 }
 
 fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
-    let (Identity { cluster, node, incarnation }, own) = (call.own, shared.identity);
+    let Identity { cluster, node, incarnation } = call.own;
+    let own = shared.identity;
     // This comes first, because even a refused node has an effect: its call keeps a new server from creating a cluster.
     connection.reading.codec.check_identity(&call.own)?;
     if own.node == NodeId(0) {
@@ -101,7 +102,8 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
 fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
     let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
     // Ask this first. The predecessors could become complete after they were searched.
-    let (ours, knows_predecessors) = (shared.identity.cluster, acceptor.knows_predecessors());
+    let ours = shared.identity.cluster;
+    let knows_predecessors = acceptor.knows_predecessors();
     if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
         return Ok(());
     }
@@ -124,7 +126,8 @@ fn not_ready() -> ConnectError {
 }
 
 fn send_hello(shared: &Shared, connection: &mut Connection, code: u8, other: NodeId) -> io::Result<()> {
-    let (max_message_bytes, idle) = (shared.options.max_message_bytes, shared.options.timeout);
+    let max_message_bytes = shared.options.max_message_bytes;
+    let idle = shared.options.timeout;
     let hello = Hello { code, own: shared.identity, other, max_message_bytes, idle, boot_id: shared.boot_id };
     connection.writing.send(&hello.to_bytes())
 }

@@ -159,7 +159,9 @@ impl Hello {
             return Err(io::Error::from(Damaged).into());
         }
         let mut fields = &bytes[IDENTITY_OFFSET..];
-        let (cluster, node, incarnation) = (fields.get_u64(), NodeId(fields.get_u64()), fields.get_u64());
+        let cluster = fields.get_u64();
+        let node = NodeId(fields.get_u64());
+        let incarnation = fields.get_u64();
         Ok(Self {
             code: bytes[CODE_OFFSET],
             own: Identity { cluster, node, incarnation },

@@ -18,7 +18,9 @@ impl MetricSource for TcpMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
         let shared = &self.0;
         collect_peers(&shared.all_peers(), out);
-        Counters::ALL.iter().for_each(|(name, help, value)| out.counter(name, help, value(&shared.counters)));
+        for (name, help, value) in Counters::ALL.iter() {
+            out.counter(name, help, value(&shared.counters));
+        }
         out.counter("quorate_tcp_panics", "Panics in the transport's threads", read(&shared.threads.panics));
         out.gauge("quorate_tcp_incoming", "Open connections from peers", shared.incoming.len() as u64);
         let help = "Open connections whose caller has not introduced itself";

@@ -283,7 +283,8 @@ impl TcpTransport {
             .spawn(shared.thread_name("poller"), move || poller_thread.run(&own))
             .map_err(TcpError::Thread)?;
         let own = Arc::clone(&shared);
-        let (name, backoff) = (shared.thread_name("listen"), shared.backoff(0));
+        let name = shared.thread_name("listen");
+        let backoff = shared.backoff(0);
         let listen = move || inbound::listener::run(&own, &listener);
         shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
 
@@ -427,13 +428,15 @@ impl Shared {
     fn stop(&self) {
         let was_running = self.threads.stop();
         // Later attempts to set a peer see that the transport is stopping.
-        std::mem::take(&mut *self.peers.write()).values().for_each(|peer| peer.close());
+        for peer in std::mem::take(&mut *self.peers.write()).values() {
+            peer.close();
+        }
         self.poller.wake();
         self.unauthenticated.close();
         self.incoming.close();
         self.inboxes.clear();
-        let (client_acceptor, heartbeat_inbox) =
-            (self.client_acceptor.write().take(), self.heartbeat_inbox.write().take());
+        let client_acceptor = self.client_acceptor.write().take();
+        let heartbeat_inbox = self.heartbeat_inbox.write().take();
         drop((client_acceptor, heartbeat_inbox));
         let deadline = Deadline::after(self.options.setup_timeout().saturating_mul(2));
         let mut left = usize::MAX;

@@ -90,7 +90,8 @@ enum Direction {
 }
 
 pub(super) fn create() -> io::Result<(PollerHandle, PollerThread)> {
-    let ((poller, waker), (links, added)) = (Poller::new()?, channel::unbounded());
+    let (poller, waker) = Poller::new()?;
+    let (links, added) = channel::unbounded();
     Ok((PollerHandle { links, waker }, PollerThread { poller, added, links: BTreeMap::new(), next_token: 0 }))
 }
 
@@ -110,7 +111,8 @@ impl PollerHandle {
 impl PollerThread {
     /// Serves connections until the transport stops.
     pub(super) fn run(mut self, shared: &Arc<Shared>) {
-        let (mut events, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
+        let mut events = Vec::new();
+        let mut buffer = vec![0; READ_BYTES];
         let mut maintain_at = Deadline::after(shared.options.timeout);
         while !shared.threads.are_stopping() {
             // Timers are compared with the time before the poll. So after a pause of this process, it reads before it judges.
@@ -140,7 +142,9 @@ impl PollerThread {
                 Some((*token, served.unwrap_or_else(|| Err(io::Error::other("a panic").into())).err()?))
             };
             for (token, error) in self.links.iter_mut().filter_map(serve).collect::<Vec<_>>() {
-                self.links.remove(&token).into_iter().for_each(|link| link.end(shared, &error));
+                if let Some(link) = self.links.remove(&token) {
+                    link.end(shared, &error);
+                }
             }
             if maintain_at <= now {
                 maintain_at = Deadline::after(shared.options.timeout);
@@ -149,7 +153,9 @@ impl PollerThread {
                     // This thread must not wait for a disk.
                     let _started = shared.threads.spawn(shared.thread_name("discard"), move || drop(old));
                 }
-                shared.all_peers().iter().for_each(|peer| shared.connect(peer, true));
+                for peer in shared.all_peers().iter() {
+                    shared.connect(peer, true);
+                }
             }
         }
     }
@@ -272,7 +278,8 @@ impl Link {
                 drop((open, peer.writer.lock().take()));
                 peer.counters.is_connected.store(false, Ordering::Relaxed);
                 if !peer.is_closed() {
-                    let (id, address) = (peer.id, peer.address());
+                    let id = peer.id;
+                    let address = peer.address();
                     info!(peer.logger, "lost the connection to {id} at {address}, connecting again: {error}");
                     // A successful handshake does not prove that the connection works. Reset the waiting time only if the
                     // connection has lasted.

@@ -55,12 +55,16 @@ impl Transport for TcpSender {
         }
         // An inbox may call the transport, so release the lock first.
         drop(peers);
-        unaddressed.iter().for_each(|(server, message)| lose(&self.shared, *server, message));
+        for (server, message) in unaddressed.iter() {
+            lose(&self.shared, *server, message);
+        }
         self.shared.report_lost(full);
     }
 
     fn flush(&mut self) {
-        self.shared.peers.read().values().for_each(|peer| self.shared.send_queued(peer));
+        for peer in self.shared.peers.read().values() {
+            self.shared.send_queued(peer);
+        }
     }
 
     fn max_message_bytes(&self) -> usize {

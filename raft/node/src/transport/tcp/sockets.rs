@@ -191,7 +191,9 @@ impl Sockets<IpAddr> {
         let surplus = set.open.len().saturating_sub(max);
         for _ in 0..surplus {
             let mut counts = BTreeMap::<_, usize>::new();
-            set.open.iter().for_each(|(_, source)| *counts.entry(*source).or_default() += 1);
+            for (_, source) in &set.open {
+                *counts.entry(*source).or_default() += 1;
+            }
             let most = counts.values().max();
             if let Some(oldest) = set.open.iter().position(|(_, source)| counts.get(source) == most) {
                 set.open.remove(oldest).0.shut();

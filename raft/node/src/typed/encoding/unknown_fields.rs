@@ -75,7 +75,8 @@ where
     if again.as_deref() == Some(bytes) {
         return Ok(());
     }
-    let (walk, whole) = (Walk::of(bytes)?, fingerprint(command)?);
+    let walk = Walk::of(bytes)?;
+    let whole = fingerprint(command)?;
     let mut decoded = |bytes: &[u8]| {
         budget = budget.checked_sub(bytes.len()).ok_or(EncodingError::TooComplex)?;
         Ok::<_, EncodingError>(decode::<T>(bytes).ok().and_then(|value| fingerprint(&value).ok()))
@@ -166,7 +167,8 @@ impl<'a> Walk<'a> {
         if major != major::ARRAY && major != major::MAP {
             return input.skip().map(|()| false);
         }
-        let (start, mut bounds) = (self.position(input)?, Vec::new());
+        let start = self.position(input)?;
+        let mut bounds = Vec::new();
         input.container(|elements| {
             bounds.push(self.position(elements.deserializer)?);
             while elements.has_next()? {

@@ -45,7 +45,8 @@ pub(crate) fn receive(
     if let Err(error) = conversation.receive_chunks(id.size, &mut spool) {
         // This is an error of the connection, so the data that was received before is still valid.
         if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
-            let (sender, arrived) = (caller.node, spool.arrived().bytes);
+            let sender = caller.node;
+            let arrived = spool.arrived().bytes;
             info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
                 continue when {sender} connects again", id.size; "peer" => %sender);
             *unfinished = Some(SnapshotTransfer::new(id, spool));
@@ -86,13 +87,10 @@ impl SnapshotConnection<'_> {
         let mut frame = self.next()?;
         let kind = frame.kind;
         let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
-        let group = frame
-            .body
-            .try_get_u32()
-            .ok()
-            .filter(|_| kind == Kind::SnapshotHead)
-            .map(GroupId)
-            .ok_or_else(misplaced)?;
+        let group = match frame.body.try_get_u32() {
+            Ok(group) if kind == Kind::SnapshotHead => GroupId(group),
+            _ => return Err(misplaced().into()),
+        };
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
         let envelope = self.caller.checked(self.shared, group, wire::decode(frame.body)?)?;
         let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };

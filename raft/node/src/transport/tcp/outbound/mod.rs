@@ -117,7 +117,8 @@ impl Shared {
         if peer.is_served.swap(true, Ordering::SeqCst) {
             return;
         }
-        let (shared, own) = (Arc::clone(self), Arc::clone(peer));
+        let shared = Arc::clone(self);
+        let own = Arc::clone(peer);
         let run = move || match shared.threads.catch("dial", || connect(&shared, &own, has_failed)).flatten()
         {
             Some(link) => shared.poller.add(link),

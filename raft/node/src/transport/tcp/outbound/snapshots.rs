@@ -57,7 +57,8 @@ pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessa
     if !peer.snapshot.needs_thread() {
         return;
     }
-    let (name, backoff) = (shared.thread_name(&format!("snap-{}", peer.id)), shared.backoff(peer.id.0));
+    let name = shared.thread_name(&format!("snap-{}", peer.id));
+    let backoff = shared.backoff(peer.id.0);
     let own = (Arc::clone(shared), Arc::clone(peer));
     if let Err(error) = shared.threads.supervise(name, backoff, move || run(&own.0, &own.1)) {
         // After a report, the node would offer them again at once. Without one, it does that after its timeout.
@@ -68,7 +69,8 @@ pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessa
 
 fn record_failure(peer: &Peer, error: &SendError) {
     add(&peer.counters.snapshots_failed, 1);
-    let (id, address) = (peer.id, peer.address());
+    let id = peer.id;
+    let address = peer.address();
     event!(
         peer.conditions,
         "snapshot_not_sent",
@@ -83,7 +85,9 @@ fn run(shared: &Arc<Shared>, peer: &Peer) {
         shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
     }
     let mut backoff = peer.snapshot_backoff.lock();
-    while let Some(snapshot) = peer.snapshot.take().filter(|_| !peer.is_closed()) {
+    while let Some(snapshot) = peer.snapshot.take()
+        && !peer.is_closed()
+    {
         let end = send(shared, peer, &snapshot, &mut backoff);
         peer.snapshot.finish();
         match end {
@@ -161,7 +165,9 @@ fn send(
     let held = stream.receive(source.size())?;
     {
         let (running, ended) = bounded::<()>(0);
-        let (own, pinged, reported) = (Arc::clone(shared), Arc::clone(&output), message.clone());
+        let own = Arc::clone(shared);
+        let pinged = Arc::clone(&output);
+        let reported = message.clone();
         let ping = move || {
             while ended.recv_timeout(REPORT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if pinged.ping_if_reading() {
@@ -309,10 +315,10 @@ impl Stream<'_> {
     /// Waits for the receiver's message that says how much data it has.
     fn receive(&mut self, size: u64) -> Result<Prefix, SendError> {
         let Frame { kind, body } = self.answers.read_next()?;
-        match Prefix::decode(&body).filter(|_| kind == Kind::SnapshotWanted) {
-            Some(held) => Ok(held),
-            None if kind == Kind::SnapshotRefused => Err(SendError::NoRoom(size)),
-            None => Err(FrameError::Misplaced(kind).into()),
+        match Prefix::decode(&body) {
+            Some(held) if kind == Kind::SnapshotWanted => Ok(held),
+            _ if kind == Kind::SnapshotRefused => Err(SendError::NoRoom(size)),
+            _ => Err(FrameError::Misplaced(kind).into()),
         }
     }
 }

@@ -73,7 +73,10 @@ struct Addresses {
 
 impl Addresses {
     fn current(&self) -> &String {
-        self.announced.as_ref().filter(|_| self.uses_announced).unwrap_or(&self.set)
+        match &self.announced {
+            Some(announced) if self.uses_announced => announced,
+            _ => &self.set,
+        }
     }
 }
 
@@ -215,7 +218,9 @@ impl Peer {
         add(&self.counters.failed_attempts, 1);
         self.counters.refused.add(reason.code(), 1);
 
-        let (peer, address, interval) = (self.id, self.address(), self.max_backoff);
+        let peer = self.id;
+        let address = self.address();
+        let interval = self.max_backoff;
         raise!(
             self.conditions.after(reason.delay()),
             Kind::Disconnected,
@@ -227,7 +232,8 @@ impl Peer {
     pub(super) fn record_connected(&self) {
         let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
         self.counters.is_connected.store(true, Ordering::Relaxed);
-        let (peer, address) = (self.id, self.address());
+        let peer = self.id;
+        let address = self.address();
         let is_logged = self.conditions.clear(Kind::Disconnected);
         // In a healthy cluster, every server connects to every other, so the first connection is not worth a message at a
         // higher level.

@@ -47,7 +47,8 @@ impl Queue {
     /// Adds a message, and returns the older ones that were dropped to stay within `max_bytes`. The new one is always kept.
     pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Vec<Queued> {
         let lane = if queued.has_entries() { &mut self.entries } else { &mut self.control };
-        let (bytes, mut dropped) = (queued.bytes(), Vec::new());
+        let bytes = queued.bytes();
+        let mut dropped = Vec::new();
         while lane.bytes + bytes > max_bytes
             && let Some(oldest) = lane.waiting.iter().position(|it| matches!(it, Queued::Message(_)))
         {

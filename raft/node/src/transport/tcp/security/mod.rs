@@ -43,7 +43,8 @@ fn require_server(role: Role) -> Result<(), ConnectError> {
     if role == Role::Server {
         return Ok(());
     }
-    let (role, needed) = (role.name(), Role::Server.credential());
+    let role = role.name();
+    let needed = Role::Server.credential();
     Err(ConnectionRefusal::Role.error(format!(
         "it has only the role `{role}`, and has tried to connect as a server: that needs {needed}"
     )))

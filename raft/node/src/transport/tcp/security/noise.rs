@@ -71,7 +71,8 @@ struct IncomingRecord {
 impl NoiseCodec {
     /// Performs the handshake as the caller of a server.
     pub(crate) fn initiate(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
-        let (list, mut hello) = (secret.list.current(), first_bytes(SECRET_MAGIC, ACCEPTED));
+        let list = secret.list.current();
+        let mut hello = first_bytes(SECRET_MAGIC, ACCEPTED);
         hello[ROLE_OFFSET] = list.own.role as u8;
         let noise = builder(&list.own.shared, &hello[..HEADER_LENGTH])?.remote_public_key(&list.own.public);
         let mut noise = noise.and_then(Builder::build_initiator).map_err(io::Error::other)?;
@@ -89,7 +90,8 @@ impl NoiseCodec {
     /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is encrypted
     /// with the keys of this connection, completes the proof.
     pub(crate) fn respond(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
-        let (hello, list) = (read_first_bytes(socket, SecurityMode::Secret), secret.list.current());
+        let hello = read_first_bytes(socket, SecurityMode::Secret);
+        let list = secret.list.current();
         let (mut noise, caller) =
             hello.and_then(|hello| check_caller(&list, &hello)).inspect_err(|error| {
                 if error.is_permanent() {
@@ -146,7 +148,8 @@ impl Codec for NoiseCodec {
             record.bytes.extend_from_slice(piece);
             raw = rest;
             if record.missing_bytes()? == 0 {
-                let (sealed, start) = (&record.bytes[LENGTH_BYTES..], plain.len());
+                let sealed = &record.bytes[LENGTH_BYTES..];
+                let start = plain.len();
                 plain.resize(start + sealed.len() - TAG_BYTES, 0);
                 if self.session.read_message(record.number, sealed, &mut plain[start..]).is_err() {
                     // Data that could not be decrypted must never be returned.
@@ -164,7 +167,8 @@ impl Codec for NoiseCodec {
         for contents in plain.chunks(MAX_PLAIN_BYTES) {
             let length = u16::try_from(contents.len() + TAG_BYTES).map_err(io::Error::other)?;
             raw.extend_from_slice(&length.to_be_bytes());
-            let (start, number) = (raw.len(), self.next_sent.fetch_add(1, Ordering::Relaxed));
+            let start = raw.len();
+            let number = self.next_sent.fetch_add(1, Ordering::Relaxed);
             raw.resize(start + usize::from(length), 0);
             self.session.write_message(number, contents, &mut raw[start..]).map_err(io::Error::other)?;
         }

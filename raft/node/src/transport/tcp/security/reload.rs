@@ -126,7 +126,8 @@ impl<C: Credentials> Reloadable<C> {
             Ok(())
         });
         let mut state = self.state.lock();
-        (state.error, state.reloading_since) = (reloaded.as_ref().err().map(ToString::to_string), None);
+        state.error = reloaded.as_ref().err().map(ToString::to_string);
+        state.reloading_since = None;
         reloaded
     }
 
@@ -140,7 +141,8 @@ impl<C: Credentials> Reloadable<C> {
         self.current().check_successor(next)?;
         let mut connections = {
             let mut state = self.state.lock();
-            (state.current, state.reloads) = (Arc::clone(next), state.reloads + 1);
+            state.current = Arc::clone(next);
+            state.reloads = state.reloads + 1;
             mem::take(&mut state.connections)
         };
         // Verifying thousands of certificates takes a while, so the lock is not held.

@@ -194,7 +194,8 @@ impl Secret {
 
 impl SecretList {
     fn from_bytes(bytes: &[u8], path: Option<&Path>) -> Result<Self, SecretError> {
-        let (text, path) = (String::from_utf8_lossy(bytes), || path.map(Path::to_owned));
+        let text = String::from_utf8_lossy(bytes);
+        let path = || path.map(Path::to_owned);
         if !Keys::appear_in(&text) {
             let bytes = bytes.trim_ascii();
             if bytes.len() < MIN_BYTES {
@@ -237,7 +238,8 @@ impl Credentials for SecretList {
         if !next.has_checksums && !self.accepts(&next.own.public) {
             return Err(SecretError::NoChecksum);
         }
-        let (found, needed) = (next.own.role, self.own.role);
+        let found = next.own.role;
+        let needed = self.own.role;
         if found == needed { Ok(()) } else { Err(SecretError::OtherRole { found, needed }) }
     }
 

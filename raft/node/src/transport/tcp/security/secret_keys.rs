@@ -46,7 +46,8 @@ impl Keys {
     }
 
     fn of_root(root: Key) -> Self {
-        let (curve, mut public) = (DefaultResolver.resolve_dh(&DHChoice::Curve25519), Key::default());
+        let curve = DefaultResolver.resolve_dh(&DHChoice::Curve25519);
+        let mut public = Key::default();
         assert!(curve.is_some(), "`Cargo.toml` selects this curve of `snow`");
         if let Some(mut curve) = curve {
             curve.set(&private_key(&root));
@@ -64,7 +65,7 @@ impl Keys {
     pub(super) fn for_role(&self, role: Role) -> Option<Self> {
         let weaker = Role::ALL.into_iter().rev().filter(|weaker| (role..self.role).contains(weaker));
         let shared = weaker.fold(self.shared, |key, weaker| derive(weaker.name(), &key));
-        let root = self.root.filter(|_| role == Role::Server);
+        let root = if role == Role::Server { self.root } else { None };
         (role <= self.role).then_some(Self { role, shared, public: self.public, root })
     }
 
@@ -115,7 +116,8 @@ fn private_key(root: &Key) -> Key {
 
 /// Derives a key with HKDF. The salt names its purpose, so that no two keys are related.
 fn derive(purpose: &str, input: &[u8]) -> Key {
-    let (hash, mut key) = (DefaultResolver.resolve_hash(&HashChoice::Blake2s), Key::default());
+    let hash = DefaultResolver.resolve_hash(&HashChoice::Blake2s);
+    let mut key = Key::default();
     assert!(hash.is_some(), "`Cargo.toml` selects this hash of `snow`");
     if let Some(mut hash) = hash {
         hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);

@@ -240,7 +240,8 @@ impl Credentials for Certificates {
 
     fn check_successor(&self, next: &Self) -> Result<(), TlsError> {
         if next.role != self.role {
-            let (new, old) = (next.role.name(), self.role.name());
+            let new = next.role.name();
+            let old = self.role.name();
             return Err(unusable(format!("the new certificate is for the role `{new}`, not `{old}`")));
         }
         if next.expiry().has_passed() {

@@ -36,8 +36,8 @@ impl TlsCodec {
         peer: NodeId,
     ) -> io::Result<Self> {
         let name = if tls.names_nodes { Tls::name(cluster, peer) } else { Tls::SERVER.to_owned() };
-        let (name, used) =
-            (ServerName::try_from(name).map_err(io::Error::other)?, tls.certificates.current());
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let used = tls.certificates.current();
         let connection = ClientConnection::new(Arc::clone(&used.client), name).map_err(io::Error::other)?;
         Self::complete(tls, &used, connection.into(), socket)
     }

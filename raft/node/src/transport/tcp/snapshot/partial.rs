@@ -72,7 +72,9 @@ impl PartialSnapshots {
             let is_used = Arc::strong_count(&slot.unfinished) > 1;
             let is_recent = |arrival: &SnapshotTransfer| !arrival.deadline.has_passed();
             let is_kept = is_used || slot.unfinished.lock().as_ref().is_some_and(is_recent);
-            old.extend((!is_kept).then(|| Arc::clone(&slot.unfinished)));
+            if !is_kept {
+                old.push(Arc::clone(&slot.unfinished));
+            }
             is_kept
         });
         old

@@ -20,7 +20,8 @@ impl Prefix {
     pub(crate) fn push(&mut self, piece: &[u8]) {
         let mut hasher = Hasher::new_with_initial(self.checksum);
         hasher.update(piece);
-        (self.bytes, self.checksum) = (self.bytes + piece.len() as u64, hasher.finalize());
+        self.bytes = self.bytes + piece.len() as u64;
+        self.checksum = hasher.finalize();
     }
 
     pub(crate) fn encode(self) -> [u8; Self::ENCODED_BYTES] {

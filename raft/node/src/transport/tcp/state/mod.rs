@@ -110,7 +110,9 @@ impl Shared {
     /// nodes are ignored.
     pub(super) fn receive_server_heartbeat(&self, from: NodeId, heartbeat: ServerHeartbeat) {
         let inbox = self.heartbeat_inbox.read().clone();
-        self.call(inbox.filter(|_| self.peer(from).is_some()), |inbox| inbox.receive(from, heartbeat));
+        if self.peer(from).is_some() {
+            self.call(inbox, |inbox| inbox.receive(from, heartbeat));
+        }
     }
 
     /// Records that a message was dropped because no node is attached.
@@ -159,7 +161,9 @@ impl Shared {
             Queued::ServerHeartbeat(_) => None,
         };
         let receivers: BTreeSet<_> = messages.into_iter().filter_map(receiver).collect();
-        receivers.into_iter().for_each(|(group, node)| self.report_unreachable(group, node));
+        for (group, node) in receivers {
+            self.report_unreachable(group, node);
+        }
     }
 
     /// Reports the state of a snapshot to the node that has sent it.
